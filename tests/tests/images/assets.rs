@@ -130,6 +130,45 @@ async fn container_assets_stay_available_during_rollouts() -> Result<()> {
     update_and_roll_back(Kind::Container).await
 }
 
+async fn publish_and_withdraw(kind: Kind) -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    let run = async |command: &str| run_ok(&fixture, &[0], command).await;
+    let status = async || get(&fixture, 0, "/assets/js/two.js").await.map(|(status, _)| status);
+    run(&push_command(&fixture, kind, "one", ASSETS)?).await?;
+    let push = push_command(&fixture, kind, "two", ASSETS)?;
+    assert!(run(&push.replace("--wait", "--dry-run")).await?.contains("become public"));
+
+    run("freeze --reason sale").await?;
+    run(&push.replace(" --wait", "")).await?;
+    wait_for_output(&fixture, "status --json", r#""frozen""#).await?;
+    assert_eq!(status().await?, 404, "during the freeze");
+    run("abort web").await?;
+    run("thaw").await?;
+    run("restart web --wait").await?;
+    assert_eq!(status().await?, 404, "after the abort");
+
+    run(&push).await?;
+    let id = run("run web -- printenv DEPLOYINATOR_RELEASE").await?;
+    run("rollback --wait").await?;
+    run(&format!("quarantine add {} web --reason embargo", id.trim())).await?;
+    wait_for_output(&fixture, "status", "still offers assets").await?;
+    assert_eq!(status().await?, 200, "under the running process");
+    run("restart web --wait").await?;
+    assert_eq!(status().await?, 404, "after the restart");
+    let is_cleared = async || run("status").await.ok().filter(|it| !it.contains("still offers"));
+    poll_until("the notice is gone", is_cleared).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn folder_assets_obey_freeze_and_quarantine() -> Result<()> {
+    publish_and_withdraw(Kind::Folder).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn container_assets_obey_freeze_and_quarantine() -> Result<()> {
+    publish_and_withdraw(Kind::Container).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn new_host_offers_the_previous_assets() -> Result<()> {
     let mut fixture = start(TestFleet::headless(1, "")?, "").await?;

@@ -222,6 +222,7 @@ pub(crate) fn notices(context: &Context, running_services: &RunningServices) -> 
             running_services,
         ));
         notices.extend(definitions::kept_folders_notice(&loaded.agent.state_dir, name));
+        notices.extend(running.world.assets_notice());
         notices.extend(definitions::limits_notice(name, running, &on_disk.settings));
         let has_process = running
             .drainable

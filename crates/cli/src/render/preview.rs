@@ -41,6 +41,13 @@ pub(crate) fn text(response: &PreviewPushResponse, paint: Paint) -> String {
     )
 }
 
+fn assets(response: &PreviewPushResponse) -> Option<String> {
+    let definition = response.release.as_ref()?.definition.as_ref()?;
+    let service = definition.services.iter().find(|it| it.service == response.service)?;
+    let folder = &service.settings.iter().find(|it| it.key == "assets")?.value;
+    Some(format!("the files in {folder} become public before the first host is updated"))
+}
+
 fn plan(response: &PreviewPushResponse, paint: Paint) -> String {
     let release = response.release.as_ref().map(|release| &*release.id).unwrap_or_default();
     let mut text = format!(
@@ -74,6 +81,7 @@ fn plan(response: &PreviewPushResponse, paint: Paint) -> String {
         let next = format!("next: {} UTC", times.join(", "));
         line("", if times.is_empty() { "would not run: no host allows jobs" } else { &next });
     }
+    line("assets", &assets(response).unwrap_or_default());
     line("schema", &response.release.as_ref().and_then(super::schema_line).unwrap_or_default());
     line("migration", &response.migration.as_ref().map(migration).unwrap_or_default());
     for wave in &response.waves {

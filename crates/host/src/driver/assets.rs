@@ -1,32 +1,69 @@
 //! Chooses the releases of a service that share their static assets, so that each can serve the
 //! others' files.
 //!
-//! Sharing is part of the prestart checks, which precede the report that a release is staged. So no
-//! host switches to a release until all hosts serve its assets (promise P9). That holds even if
-//! they already had the release, as in a rollback.
+//! Assets are saved before the release is reported as staged. They are shared once the assignment
+//! no longer withholds them. The first wave waits for the status report that says so.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    sync::PoisonError,
-    time::SystemTime,
+    sync::{Arc, PoisonError},
+    time::{Duration, SystemTime},
 };
 
-use model::{Release, ReleaseId, ServiceName};
+use model::{Release, ReleaseId, ServiceName, host::Side};
 use ociimage::{Directory, Files as _};
-use ports::{Fault, FaultKind, fault::Chain, store::Progress};
+use ports::{Fault, FaultKind, fault::Chain, store::Progress, supervisor::Process};
 use tokio::{task::spawn_blocking, time::timeout};
 use tracing::warn;
 
 use super::{prestart_checks::CHECK_TIMEOUT, world::World};
 use crate::{
     resolved::Runtime,
-    writable::assets::{self, Assets, Source},
+    writable::assets::{self, Assets, Source, Start, Usage},
 };
 
 const ATTEMPTED: &str = "share the assets";
 
 impl World {
+    /// Shares the assets whenever the fleet changes which ones are public.
+    pub(super) async fn follow_assets(self: Arc<Self>, service: ServiceName) {
+        let mut assignments = self.context.assignments.clone();
+        let mut last = None;
+        loop {
+            let assigned = assignments.borrow_and_update().clone();
+            let stage = assigned.services.get(&service).map(|it| &it.stage);
+            let new = assigned.withheld_assets.get(&service).map(|it| (it.clone(), stage.cloned()));
+            if new != last {
+                last = new;
+                self.share_assets(None).await;
+            }
+            if assignments.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Names a release whose assets were withdrawn while the service runs.
+    pub fn assets_notice(&self) -> Option<String> {
+        let service = self.definitions.service.as_ref()?;
+        let (front, _) = self.definitions.front()?;
+        let release = self.definitions.shared_assets.borrow().lingering.get(&front.id)?.clone();
+        Some(format!(
+            "still offers assets of {release} in {service}. To withdraw them, push another release, or run `deployinator restart {service}`. \
+             If the service restarts blue-green or in batches, drain and admit the host instead"
+        ))
+    }
+
+    /// Whether it is certain that no process of the service runs the release.
+    async fn is_idle(&self, id: &ReleaseId) -> bool {
+        let observed = self.call_keeper(Duration::ZERO, self.supervisor.observe()).await;
+        let Ok(observed) = observed else { return false };
+        let mut processes =
+            [Side::A, Side::B].into_iter().flat_map(|side| observed.side(side).processes());
+        !processes.any(|it| matches!(it, Process::Running { release, .. } if release == id))
+    }
+
     /// Shares the assets, and returns the releases that a failure blocks. Only new releases are
     /// blocked, because a rollback must proceed even if assets are missing.
     pub(super) async fn assets_obstacles(
@@ -49,26 +86,22 @@ impl World {
 
     /// Shares the assets, and only logs a failure. The next prestart check tries again.
     pub(super) async fn share_assets(&self, starting: Option<&ReleaseId>) {
-        if let Err(fault) = self.try_share_assets(starting.cloned()).await {
+        let start = match starting {
+            Some(id) => Some(Start { release: id.clone(), is_idle: self.is_idle(id).await }),
+            None => None,
+        };
+        if let Err(fault) = self.try_share_assets(start).await {
             warn!(error = %Chain(&fault), "some assets may be missing");
         }
     }
 
-    async fn try_share_assets(&self, starting: Option<ReleaseId>) -> Result<(), Fault> {
+    async fn try_share_assets(&self, start: Option<Start>) -> Result<(), Fault> {
         let Some(service) = &self.definitions.service else { return Ok(()) };
         let assets = Assets::of(&self.context.directories.state, service);
-        let is_assigned = self.context.assignments.borrow().services.contains_key(service);
+        let assigned = self.context.assignments.borrow().clone();
         let earlier = self.rollback_targets(service);
         let mut releases = self.definitions.releases();
-        releases.extend(
-            self.context
-                .assignments
-                .borrow()
-                .services
-                .get(service)
-                .into_iter()
-                .flat_map(|assignment| assignment.stage.clone()),
-        );
+        releases.extend(assigned.services.get(service).into_iter().flat_map(|it| it.stage.clone()));
         releases.extend_from_slice(&earlier);
         if releases.iter().all(|release| self.assets_folder(release).is_none()) {
             if !assets.exist() {
@@ -76,8 +109,7 @@ impl World {
             }
             releases.clear();
         }
-        let in_use: BTreeSet<ReleaseId> =
-            releases.iter().map(|release| release.id.clone()).collect();
+        let in_use = releases.iter().map(|release| release.id.clone()).collect();
         let share = async {
             let guard = self.context.sharing_assets.clone().lock_owned().await;
             // `staged` omits releases that lack signatures, or are from a source that the service
@@ -87,13 +119,17 @@ impl World {
             for release in earlier.into_iter().filter(|release| !staged.contains(&release.id)) {
                 self.stage_for_assets(release);
             }
+
+            // Another pass may have run meanwhile, and an older assignment would undo it.
+            let assigned = self.context.assignments.borrow().clone();
+            let withheld = assigned.withheld_assets.get(service).cloned().unwrap_or_default();
+            let usage = Usage { in_use, withheld, now: SystemTime::now() };
+            let usage = assigned.services.contains_key(service).then_some(usage);
             let world = self.clone();
             let shared = spawn_blocking(move || {
                 let _guard = guard;
-                // Without an assignment, the releases in use are unknown, so expire nothing.
-                let expired =
-                    if is_assigned { assets.expire(&in_use, SystemTime::now()) } else { Ok(()) };
-                assets.share(&world.sources(releases), starting.as_ref()).and(expired)
+                let shared = assets.share(&world.sources(releases), usage.as_ref(), start.as_ref());
+                shared.map(|shared| drop(world.definitions.shared_assets.send_replace(shared)))
             });
             let shared = shared.await.unwrap_or_else(|error| Err(error.into()));
             shared.map_err(|error| Fault::new(FaultKind::Transient, ATTEMPTED, error))
@@ -152,16 +188,17 @@ impl World {
                 .clone()
                 .or_else(|| related.find_map(|other| self.assets_folder(other)))?;
             let staged = resolver.staged(release);
-            let (root, folder, target) = match resolver.runtime(release, &staged).ok()? {
-                Runtime::Host { .. } => (staged, folder, own_folder),
+            let (root, path, folder, target) = match resolver.runtime(release, &staged).ok()? {
+                Runtime::Host { .. } => (staged, folder.clone(), folder, own_folder),
                 Runtime::Container(image) => {
-                    let folder = Directory(&image.root)
-                        .resolve(&image.config.working_directory.join(folder))?;
-                    (image.root, folder, own_folder.map(|_| assets::FOLDER.into()))
+                    let base = &image.config.working_directory;
+                    let resolved = Directory(&image.root).resolve(&base.join(&folder))?;
+                    let path = folder.strip_prefix(base).unwrap_or(&folder).to_owned();
+                    (image.root, path, resolved, own_folder.map(|_| assets::FOLDER.into()))
                 }
             };
             let application = release.application().cloned();
-            Some(Source { release: release.id.clone(), application, root, folder, target })
+            Some(Source { release: release.id.clone(), application, root, path, folder, target })
         };
         releases.iter().filter_map(source).collect()
     }

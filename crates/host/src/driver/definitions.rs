@@ -76,6 +76,8 @@ pub struct Definitions {
     /// During a change of secrets: its fence, and the release with the old secrets, which older
     /// processes still run.
     pub(crate) before_secrets_change: Arc<Mutex<Option<(Fence, Release)>>>,
+    /// The result of the last sharing of assets, by either side.
+    pub(crate) shared_assets: tokio::sync::watch::Sender<writable::assets::Shared>,
 }
 
 impl Definitions {
@@ -101,6 +103,10 @@ impl Definitions {
     /// Whether the probe of the front release comes from its definition.
     pub(super) fn front_is_probed(&self) -> bool {
         self.lock().first().is_some_and(|(_, it)| it.probe.is_some())
+    }
+
+    pub(super) fn front_has_assets(&self) -> bool {
+        self.lock().first().is_some_and(|(_, it)| it.assets.is_some())
     }
 
     /// Whether the checks of a process depend on which release it runs.

@@ -137,10 +137,12 @@ pub async fn run(
     let (event_tx, mut events) = mpsc::unbounded_channel();
     let mut running = JoinSet::new();
     running.spawn(watch_process(world.clone(), event_tx.clone()));
+    running.spawn(world.clone().follow_assets(service.clone()));
     if let Some(rule) = &world.metadata {
         running.spawn(rule.clone().keep_installed());
     }
     current_link::update(&world, &service, machine.ledger());
+    let mut assets = world.definitions.shared_assets.subscribe();
     let mut staging = world.staging.subscribe();
     let mut assignments = assignments::Assignments::new(service.clone(), assignments);
     let mut requests = suspensions.requests.subscribe();
@@ -224,6 +226,8 @@ pub async fn run(
 
         status.health.serving = Some(worlds.serving(&machine));
         status.health.misses_hangs = world.misses_hangs();
+        status.health.shared_assets =
+            world.definitions.front_has_assets().then(|| assets.borrow().releases.clone());
         status.staging_progress = world.staging.of(status.staging.as_ref());
         let urgent_fields = |status: &Sighting| {
             (
@@ -231,6 +235,7 @@ pub async fn run(
                 status.obstacle.clone(),
                 status.obstacle_beside.clone(),
                 status.health.other.clone(),
+                status.health.shared_assets.clone(),
             )
         };
         let before = sighting.send_replace(Some(status));
@@ -262,6 +267,7 @@ pub async fn run(
             },
             // The machine has nothing to do, but the status report must be rebuilt.
             Ok(()) = staging.changed() => Event::DeadlinePassed,
+            Ok(()) = assets.changed() => Event::DeadlinePassed,
             () = clock::sleep_until(machine.deadline()) => Event::DeadlinePassed,
             Some(joined) = running.join_next() => {
                 if let Err(error) = joined && error.is_panic() {

@@ -4,6 +4,8 @@
 //! Each release's assets are saved in `mirrors/SERVICE/.deployinator-assets/RELEASE`, where they
 //! outlive the release. Mirrors get hard links to them, so a file appears complete or not at all.
 //! No symbolic link is followed or shared.
+//!
+//! Some servers list their files once, so a mirror loses files only before a start.
 
 #[cfg(test)]
 mod tests;
@@ -11,6 +13,7 @@ mod tests;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
     fs::{self, File, Permissions},
     io::{self, ErrorKind},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
@@ -46,20 +49,69 @@ pub(crate) struct Source {
     pub(crate) application: Option<ApplicationName>,
     /// The staged release, or the unpacked image.
     pub(crate) root: PathBuf,
-    /// Relative to `root`.
+    /// The folder as the definition names it, relative to the working directory if it is inside.
+    pub(crate) path: PathBuf,
+    /// Relative to `root`, without links.
     pub(crate) folder: PathBuf,
     /// The folder in the release's mirror that gets other releases' assets. `None` if its
     /// definition has no `assets`.
     pub(crate) target: Option<PathBuf>,
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+/// What the host's assignment says about the service's releases.
+pub(crate) struct Usage {
+    pub(crate) in_use: BTreeSet<ReleaseId>,
+    pub(crate) withheld: BTreeSet<ReleaseId>,
+    pub(crate) now: SystemTime,
+}
+
+/// A release that is about to start.
+pub(crate) struct Start {
+    pub(crate) release: ReleaseId,
+    /// No process of the service runs in its mirror.
+    pub(crate) is_idle: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Shared {
+    /// The releases in use that are not withheld.
+    pub(crate) releases: BTreeSet<ReleaseId>,
+    /// For each mirror, a withheld release whose files it still has.
+    pub(crate) lingering: BTreeMap<ReleaseId, ReleaseId>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 struct IndexEntry {
+    /// See [`Source::path`]. 0.5.0 did not record it.
+    path: Option<PathBuf>,
     application: Option<ApplicationName>,
     target: Option<PathBuf>,
     /// The releases whose assets are in `target`.
     linked: BTreeSet<ReleaseId>,
     unused_since: Option<SystemTime>,
+    is_withheld: bool,
+    is_expired: bool,
+}
+
+impl IndexEntry {
+    fn is_public(&self) -> bool {
+        !self.is_withheld && !self.is_expired
+    }
+
+    fn path(&self) -> Option<&Path> {
+        self.path.as_deref().or(self.target.as_deref().filter(|it| *it != Path::new(FOLDER)))
+    }
+
+    /// Where a `file` of `other` belongs in this release's folder, if anywhere.
+    fn place(&self, other: &Self, file: &Path) -> Option<PathBuf> {
+        let (from, to) = other.path().zip(self.path())?;
+        if from.iter().map(without_version).eq(to.iter().map(without_version)) {
+            return Some(file.to_owned());
+        }
+        let place = from.join(file).strip_prefix(to).ok()?.to_owned();
+        place.iter().all(|name| is_shared(name.as_ref())).then_some(place)
+    }
 }
 
 type Index = BTreeMap<ReleaseId, IndexEntry>;
@@ -80,53 +132,79 @@ impl Assets {
         self.dir.exists()
     }
 
-    /// Saves the assets of new `sources`, and links missing assets into all mirrors. The mirror of
-    /// the `starting` release may have just been created, so it is checked file by file.
-    pub(crate) fn share(&self, sources: &[Source], starting: Option<&ReleaseId>) -> io::Result<()> {
+    /// Saves the assets of new `sources`, and links the public ones into all mirrors. Without
+    /// `usage`, as before the host has an assignment, the same releases stay public.
+    pub(crate) fn share(
+        &self,
+        sources: &[Source],
+        usage: Option<&Usage>,
+        start: Option<&Start>,
+    ) -> io::Result<Shared> {
         self.update(|index| {
-            if let Some(saved) = starting.and_then(|release| index.get_mut(release)) {
-                saved.linked.clear();
-            }
             // A release that does not fit on the disk must not keep the others from being shared.
             let results: Vec<_> = sources.iter().map(|source| self.save(index, source)).collect();
+            let mut shared = Shared::default();
+            if let Some(usage) = usage {
+                self.review(index, usage);
+                shared.releases = &usage.in_use - &usage.withheld;
+            }
+
             let all = index.clone();
             for (release, saved) in index {
-                let Some(target) = self.target(release, saved) else { continue };
-                for other in of_application(&all, saved.application.clone()) {
-                    if other != release && !saved.linked.contains(other) {
-                        self.link(other, release, &target)?;
+                let Some(target) = self.target(release, saved) else {
+                    saved.linked.clear();
+                    continue;
+                };
+                let start = start.filter(|start| start.release == *release);
+                if start.is_some_and(|start| start.is_idle) {
+                    self.unlink(&all, release, &target)?;
+                    saved.linked.retain(|other| all.get(other).is_some_and(IndexEntry::is_public));
+                }
+                for (other, entry) in related(&all, release) {
+                    let is_linked = saved.linked.contains(other);
+                    // The mirror of a starting release may have just been created.
+                    if entry.is_public() && (!is_linked || start.is_some()) {
+                        self.link(&all, other, release, &target)?;
                         saved.linked.insert(other.clone());
+                    } else if entry.is_withheld
+                        && is_linked
+                        && !self.additions(&all, other, release)?.is_empty()
+                    {
+                        shared.lingering.insert(release.clone(), other.clone());
                     }
                 }
             }
-            results.into_iter().collect()
+            results.into_iter().collect::<io::Result<()>>().map(|()| shared)
         })
     }
 
-    /// Deletes the oldest assets that belong to no release of `in_use`, also from the mirrors.
-    pub(crate) fn expire(&self, in_use: &BTreeSet<ReleaseId>, now: SystemTime) -> io::Result<()> {
-        self.update(|index| {
-            let mut unused = Vec::new();
-            for (release, saved) in index.iter_mut() {
-                saved.unused_since =
-                    (!in_use.contains(release)).then_some(saved.unused_since.unwrap_or(now));
-                unused.extend(saved.unused_since.map(|since| (Reverse(since), release.clone())));
+    /// Marks the withheld and the expired assets, and forgets expired ones that no mirror has.
+    fn review(&self, index: &mut Index, Usage { in_use, withheld, now }: &Usage) {
+        let mut unused = Vec::new();
+        let mut mirrored = BTreeSet::new();
+        for (release, saved) in index.iter_mut() {
+            if self.target(release, saved).is_some() {
+                mirrored.extend(saved.linked.iter().chain([release]).cloned());
             }
-            unused.sort();
-            for (newer, (Reverse(since), release)) in unused.into_iter().enumerate() {
-                if newer >= MAX_UNUSED || now.duration_since(since).is_ok_and(|age| age >= MAX_AGE)
-                {
-                    self.unlink(index, &release)?;
-                    index.remove(&release);
-                }
-            }
-            Ok(())
-        })
+            // The fleet forgets old rollouts, so only a new use ends the withholding.
+            let is_unused = !in_use.contains(release);
+            saved.is_withheld = withheld.contains(release) || (saved.is_withheld && is_unused);
+            saved.is_expired &= is_unused;
+            saved.unused_since = is_unused.then_some(saved.unused_since.unwrap_or(*now));
+            unused.extend(saved.unused_since.map(|since| (since, saved)));
+        }
+
+        unused.sort_by_key(|(since, saved)| (saved.is_withheld, Reverse(*since)));
+        for (newer, (since, saved)) in unused.into_iter().enumerate() {
+            saved.is_expired |=
+                newer >= MAX_UNUSED || now.duration_since(since).is_ok_and(|age| age >= MAX_AGE);
+        }
+        index.retain(|release, saved| !saved.is_expired || mirrored.contains(release));
     }
 
     /// Applies `change` to the index, and writes it if it differs. A damaged index is rebuilt from
     /// the staged releases.
-    fn update(&self, change: impl FnOnce(&mut Index) -> io::Result<()>) -> io::Result<()> {
+    fn update<T>(&self, change: impl FnOnce(&mut Index) -> io::Result<T>) -> io::Result<T> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let file = self.dir.join(INDEX);
         let before: Index = match state_file::read(&file) {
@@ -163,7 +241,10 @@ impl Assets {
     }
 
     fn save(&self, index: &mut Index, source: &Source) -> io::Result<()> {
-        if index.contains_key(&source.release) {
+        if let Some(saved) = index.get_mut(&source.release) {
+            if source.target.is_some() {
+                saved.path = Some(source.path.clone());
+            }
             return Ok(());
         }
         let Some(folder) = real_folder(&source.root, &source.folder) else { return Ok(()) };
@@ -176,25 +257,43 @@ impl Assets {
         let saved = IndexEntry {
             application: source.application.clone(),
             target: source.target.clone(),
-            linked: BTreeSet::new(),
-            unused_since: None,
+            path: Some(source.path.clone()),
+            ..IndexEntry::default()
         };
         index.insert(source.release.clone(), saved);
         Ok(())
     }
 
-    /// Adds the assets of `other` to `target`, the folder of `release`. It replaces nothing.
-    fn link(&self, other: &ReleaseId, release: &ReleaseId, target: &Path) -> io::Result<()> {
-        let from = self.saved_dir(other);
-        for file in shared_files(&from)? {
+    /// The saved files of `other` that `release` lacks, each with its place in the latter's folder.
+    fn additions(
+        &self,
+        index: &Index,
+        other: &ReleaseId,
+        release: &ReleaseId,
+    ) -> io::Result<Vec<(PathBuf, PathBuf)>> {
+        let own = self.saved_dir(release);
+        let addition = |file: PathBuf| {
+            let place = index[release].place(&index[other], &file)?;
             let is_compressed =
                 file.extension().is_some_and(|end| COMPRESSED.iter().any(|known| end == *known));
-            if is_compressed && self.saved_dir(release).join(file.with_extension("")).exists() {
-                continue;
-            }
-            let linked = create_below(target, parent(&file)).and_then(|()| {
-                fs::hard_link(from.join(&file), target.join(&file)).map_err(with_path(target))
-            });
+            let is_own = own.join(&place).exists()
+                || (is_compressed && own.join(place.with_extension("")).exists());
+            (!is_own).then(|| (self.saved_dir(other).join(file), place))
+        };
+        Ok(shared_files(&self.saved_dir(other))?.into_iter().filter_map(addition).collect())
+    }
+
+    /// Adds the assets of `other` to `target`, the folder of `release`. It replaces nothing.
+    fn link(
+        &self,
+        index: &Index,
+        other: &ReleaseId,
+        release: &ReleaseId,
+        target: &Path,
+    ) -> io::Result<()> {
+        for (file, place) in self.additions(index, other, release)? {
+            let linked = create_below(target, parent(&place))
+                .and_then(|()| fs::hard_link(file, target.join(&place)).map_err(with_path(target)));
             match linked {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => (),
                 result => result?,
@@ -203,32 +302,47 @@ impl Assets {
         Ok(())
     }
 
-    /// Removes from all mirrors the files that only `expired` has.
-    fn unlink(&self, index: &mut Index, expired: &ReleaseId) -> io::Result<()> {
-        let others: Vec<ReleaseId> = of_application(index, index[expired].application.clone())
-            .filter(|other| *other != expired)
-            .cloned()
-            .collect();
-        let mut files = shared_files(&self.saved_dir(expired))?;
-        files.retain(|file| !others.iter().any(|other| self.saved_dir(other).join(file).is_file()));
-        for (release, saved) in index.iter_mut().filter(|(release, _)| others.contains(release)) {
-            saved.linked.remove(expired);
-            if let Some(target) = self.target(release, saved) {
-                files
-                    .iter()
-                    .try_for_each(|file| remove_file(&target, file))
-                    .map_err(with_path(&target))?;
+    /// Removes from `target`, the folder of `release`, the files that may not belong there. Linking
+    /// restores those that a public release has too.
+    fn unlink(&self, index: &Index, release: &ReleaseId, target: &Path) -> io::Result<()> {
+        let own = &index[release];
+        for (other, entry) in related(index, release) {
+            if entry.is_public() && entry.path().is_none_or(|path| Some(path) == own.path()) {
+                continue;
+            }
+            for file in shared_files(&self.saved_dir(other))? {
+                // 0.5.0 linked each file as if both releases had the same folder.
+                for place in own.place(entry, &file).into_iter().chain([file]) {
+                    if !self.saved_dir(release).join(&place).exists() {
+                        remove_file(target, &place).map_err(with_path(target))?;
+                    }
+                }
             }
         }
         Ok(())
     }
 }
 
-fn of_application(
-    index: &Index,
-    name: Option<ApplicationName>,
-) -> impl Iterator<Item = &ReleaseId> {
-    index.iter().filter(move |(_, saved)| saved.application == name).map(|(release, _)| release)
+/// The other releases of the same application.
+fn related<'a>(
+    index: &'a Index,
+    release: &ReleaseId,
+) -> impl Iterator<Item = (&'a ReleaseId, &'a IndexEntry)> {
+    index
+        .iter()
+        .filter(move |(id, it)| *id != release && it.application == index[release].application)
+}
+
+/// The words of a folder's name without its version, so that `shop-1.2.0` matches `shop-1.3.0-rc.1`.
+fn without_version(name: &OsStr) -> Vec<&str> {
+    let mut words: Vec<&str> = name.to_str().unwrap_or_default().split('-').collect();
+    let mut has_version = false;
+    words.retain(|word| {
+        let major = word.trim_start_matches('v').split('.').next().unwrap_or_default();
+        has_version |= major.parse::<u64>().is_ok();
+        !has_version || !word.contains(|it: char| it.is_ascii_digit())
+    });
+    words
 }
 
 /// Links or copies the assets. They must be world-readable, because the next release may run under

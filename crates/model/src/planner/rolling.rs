@@ -205,6 +205,9 @@ impl<'a> ServicePlanner<'a> {
         let wave: Vec<HostId> = hosts.iter().copied().cloned().collect();
         let advance = self.view.wave_advance(rollout, &wave);
         if self.may_advance(rollout, advance) {
+            if self.awaits_assets(rollout) {
+                return;
+            }
             self.steps.push(Step::StartWave { rollout: rollout.id, hosts: wave });
             self.grant_each(rollout, rollout.waves, &hosts);
         } else if advance == Advance::Wave && self.may_pass_start(rollout) {

@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     gates::{GateCheck, Readings},
-    hold::{Hold, TimedHold},
+    hold::{Hold, HoldReason, TimedHold},
     timers,
 };
 use crate::{
@@ -38,6 +38,7 @@ pub struct Sightings {
     abandoned: BTreeMap<(ServiceName, HostId), (u32, Timestamp)>,
     /// The failing releases in each host's last status report.
     symptoms: BTreeMap<(ServiceName, HostId), (ReleaseId, Symptom)>,
+    shared_assets: BTreeMap<(ServiceName, HostId), BTreeSet<ReleaseId>>,
     holds: BTreeMap<HoldKey, Timestamp>,
     voters: BTreeSet<HostId>,
     leader: Option<HostId>,
@@ -76,6 +77,7 @@ impl Sightings {
             stopwatches: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             symptoms: BTreeMap::new(),
+            shared_assets: BTreeMap::new(),
             holds: BTreeMap::new(),
             voters: BTreeSet::new(),
             leader: None,
@@ -133,6 +135,31 @@ impl Sightings {
             (Some(release), Some(symptom)) => self.symptoms.insert(key, (release.clone(), symptom)),
             _ => self.symptoms.remove(&key),
         };
+    }
+
+    /// Records whose assets a host has shared. Returns whether that has changed.
+    pub fn record_assets(
+        &mut self,
+        service: &ServiceName,
+        host: &HostId,
+        shared: Option<&BTreeSet<ReleaseId>>,
+    ) -> bool {
+        let key = (service.clone(), host.clone());
+        let before = match shared {
+            Some(shared) => self.shared_assets.insert(key, shared.clone()),
+            None => self.shared_assets.remove(&key),
+        };
+        before.as_ref() != shared
+    }
+
+    pub(super) fn lacks_assets(&self, rollout: &Rollout, host: &HostId) -> bool {
+        let shared = self.shared_assets.get(&(rollout.service.clone(), host.clone()));
+        shared.zip(rollout.target.as_ref()).is_some_and(|(shared, it)| !shared.contains(&it.id))
+    }
+
+    pub(super) fn held_since(&self, rollout: &Rollout, why: &HoldReason) -> Option<Timestamp> {
+        let key = (rollout.service.clone(), Some(rollout.id), why.name(), why.host().cloned());
+        self.holds.get(&key).copied()
     }
 
     pub(super) fn symptom(
@@ -249,6 +276,7 @@ impl Sightings {
         let is_present =
             |host: &HostId| fleet.hosts.get(host).is_some_and(|record| record.departed.is_none());
         self.last_report.retain(|host, _| is_present(host));
+        self.shared_assets.retain(|(_, host), _| is_present(host));
         self.symptoms.retain(|(_, host), _| is_present(host));
         self.first_seen.retain(|host, _| is_present(host));
         for (host, _) in fleet.present() {

@@ -1,11 +1,16 @@
 //! Plans the staging phase. No host changes until all hosts have the release (P9).
 
+use std::time::Duration;
+
 use super::{HoldReason, ServicePlanner};
 use crate::{
     HostId, Release,
     fleet::{Availability, Halt, MissingSecrets, PartState, Rollout, Step, Timer},
     signature,
 };
+
+/// How long the first wave waits for hosts to link the assets that they have already saved.
+const ASSETS_DEADLINE: Duration = Duration::from_secs(30);
 
 impl ServicePlanner<'_> {
     /// Ends staging when every host has the release, or at the deadline by dropping the silent
@@ -94,6 +99,33 @@ impl ServicePlanner<'_> {
             let dropped = dropped.into_iter().cloned().collect();
             self.steps.push(Step::EndStaging { rollout: rollout.id, dropped });
         }
+    }
+
+    /// Whether the first wave must wait for hosts to offer the new assets, which they may not do
+    /// during staging. If so, records the holds.
+    pub(super) fn awaits_assets(&mut self, rollout: &Rollout) -> bool {
+        if rollout.waves > 0
+            || self.service.is_exempt(rollout)
+            || self.sightings.readings.is_preview
+        {
+            return false;
+        }
+        let mut missing = Vec::new();
+        for host in rollout.parts.keys().filter(|host| rollout.has_host(host)) {
+            if self.sightings.lacks_assets(rollout, host) && !self.is_silent(host) {
+                missing.push(HoldReason::Staging { host: host.clone(), error: None });
+            }
+        }
+
+        let since = missing.iter().filter_map(|why| self.sightings.held_since(rollout, why)).min();
+        let left = (since.unwrap_or(self.now) + ASSETS_DEADLINE).since(self.now);
+        if missing.is_empty() || left.is_zero() {
+            return false;
+        }
+        for why in missing {
+            self.hold_until(Some(rollout), why, Some(left));
+        }
+        true
     }
 
     /// Why the release does not count as staged on this host.

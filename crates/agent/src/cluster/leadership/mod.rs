@@ -122,6 +122,13 @@ impl Leadership {
         leadership.sightings.record_report(host, now);
         for (service, report) in &reports {
             leadership.sightings.record_health(service, host, report);
+            if leadership.sightings.record_assets(
+                service,
+                host,
+                report.health.shared_assets.as_ref(),
+            ) {
+                self.replan.notify_one();
+            }
         }
         if let Some(ahead_ms) = profile.ahead_ms {
             let wall = WallTime(clock::wall().0.saturating_add_signed(ahead_ms));

@@ -119,6 +119,11 @@ impl Fleet {
                 .map(|(name, _)| (name.clone(), Outage { others_serve: self.is_served(name) }))
                 .collect(),
             jobs: self.assigned_jobs(host),
+            withheld_assets: record
+                .services
+                .keys()
+                .filter_map(|name| Some((name.clone(), self.withheld_assets(name)?)))
+                .collect(),
             secrets: secrets.collect(),
             floors: record
                 .services
@@ -148,6 +153,10 @@ impl Fleet {
         let services = || self.services.values().zip(before.services.values());
         let same_for_all = self.level == before.level
             && self.services.keys().eq(before.services.keys())
+            && self
+                .services
+                .keys()
+                .all(|it| self.withheld_assets(it) == before.withheld_assets(it))
             && services().all(|(new, old)| {
                 (&new.policy, new.completed(), new.signatures(), new.stopped())
                     == (&old.policy, old.completed(), old.signatures(), old.stopped())

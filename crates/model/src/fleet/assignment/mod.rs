@@ -1,5 +1,6 @@
 //! A host's instructions: the only part of the replicated state that the host acts on.
 
+mod assets;
 mod derive;
 
 use std::{
@@ -79,6 +80,9 @@ pub struct Assignment {
     /// The services that the host has reported as out of service, other than for a change.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub outages: BTreeMap<ServiceName, Outage>,
+    /// The releases whose assets the service's other releases must not offer. Older agents omit this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub withheld_assets: BTreeMap<ServiceName, BTreeSet<ReleaseId>>,
     /// One entry for each declared service, including `@system`.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
 }

@@ -1,12 +1,12 @@
 //! The service's health, as shown in status reports. The levels are, in rising order: up, ready,
 //! healthy, in service.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Timestamp,
+    ReleaseId, Timestamp,
     host::{
         Host, Instances, OtherSideRelease, Process, Side, Symptom,
         observation::{describe_exit, describe_target_health},
@@ -46,6 +46,10 @@ pub struct Health {
     /// There is no probe, or one that only connects. The driver fills this in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub misses_hangs: bool,
+    /// The releases in use whose assets the host has shared. `None` if its release has no `assets`,
+    /// or its agent shares them while staging, as 0.5.0 does. The driver fills this in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_assets: Option<BTreeSet<ReleaseId>>,
     /// The number of instances that serve, even if the host as a whole is out of service. The
     /// driver fills this in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -116,6 +120,7 @@ impl Host {
             crash_loop: self.watch.restarts.is_loop(now),
             symptom: self.symptom(now),
             misses_hangs: false,
+            shared_assets: None,
             instances: processes.iter().map(instance).collect(),
             instances_wanted: (wanted as usize != processes.len()).then_some(wanted),
             ready: ready.filter(|_| self.setup.notifies_ready),

@@ -1,5 +1,6 @@
 //! Tests of databases and joint pushes, with the real planner and hosts that respond immediately.
 
+mod assets;
 mod backup;
 mod blocked_pushes;
 mod contract;
