@@ -264,6 +264,27 @@ fn downtime_line(downtime: Downtime) -> &'static str {
     }
 }
 
+/// A long list is cut to the jobs that matter most, so that it does not bury the other lines.
+fn job_list(service: &ServiceStatus, options: RenderOptions) -> Vec<String> {
+    const SHOWN: usize = 10;
+    let has_problem = |job: &JobStatus| {
+        job.stalled || job.last.as_ref().is_some_and(|it| it.is_failure() || !it.reason.is_empty())
+    };
+
+    let mut jobs: Vec<_> = service.jobs.iter().collect();
+    let mut summary = None;
+    if jobs.len() > SHOWN && !options.all {
+        jobs.sort_by_key(|job| (!has_problem(job), job.lock.is_none(), job.notes().count() == 0));
+        let hidden = jobs.split_off(SHOWN);
+        let problems = hidden.iter().filter(|job| has_problem(job)).count();
+        summary = Some(format!(
+            "jobs: {} more, {problems} with a problem; --all lists them",
+            hidden.len()
+        ));
+    }
+    jobs.into_iter().flat_map(|job| job_lines(service, job, options.paint)).chain(summary).collect()
+}
+
 fn job_lines(service: &ServiceStatus, job: &JobStatus, paint: Paint) -> Vec<String> {
     let last = match &job.last {
         Some(last) if last.is_failure() => paint.bad(&format!("last run {last}")),
@@ -322,7 +343,7 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     line(&format!("rollout slots: {} ({holders})", slots.limit));
     gates::lines(service, paint).iter().for_each(|gate| line(gate));
     service.database.iter().flat_map(super::database_lines).for_each(|fact| line(&fact));
-    service.jobs.iter().flat_map(|job| job_lines(service, job, paint)).for_each(|fact| line(&fact));
+    job_list(service, options).iter().for_each(|fact| line(fact));
     // Hide failures that predate the last successful push.
     let (mut quarantine, old): (Vec<_>, Vec<_>) = service
         .quarantine
