@@ -1,6 +1,7 @@
 //! Starts operators' commands and jobs with a service's release and settings, and limits how many
 //! are kept.
 
+pub mod job_history;
 pub mod jobs;
 
 use std::{

@@ -10,7 +10,7 @@ mod streams;
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::FileExt as _,
+    os::unix::fs::{FileExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -231,6 +231,12 @@ impl Run {
         let read = file.read_at(&mut chunk, offset)?;
         chunk.truncate(read);
         Ok((offset, chunk))
+    }
+
+    /// The disk space that the output takes. A trimmed log is sparse, so its length is no measure.
+    #[must_use]
+    pub fn output_bytes(&self) -> u64 {
+        fs::metadata(self.output_file()).map_or(0, |file| file.blocks() * 512)
     }
 
     /// Deletes the run's record and output.

@@ -17,7 +17,11 @@ use model::{
 };
 use ports::fault::Chain;
 use supervisor::runs::Run;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Notify,
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 use tracing::{info, warn};
 
 use super::{RunningService, Services, declarations};
@@ -30,10 +34,34 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_REPLY_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(task: Task, services: Services) {
-    tokio::join!(follow_grants(&services), report_running_jobs(&task, &services));
+    let ended = Notify::new();
+    let running = async {
+        tokio::join!(follow_grants(&services, &ended), report_running_jobs(&task, &services));
+    };
+    tokio::select! {
+        () = running => (),
+        () = prune_history(&services, &ended) => (),
+    }
 }
 
-async fn follow_grants(services: &Services) {
+async fn prune_history(services: &Services, ended: &Notify) {
+    loop {
+        ended.notified().await;
+        let state_dir = services.context.settings.agent.state_dir.clone();
+        let assignments = services.assignments.clone();
+        let is_unreported = move |id: &str| {
+            assignments.borrow().jobs.values().flat_map(|it| &it.runs).any(|run| run.id() == id)
+        };
+        let prune = move || host::runs::job_history::prune(&state_dir, is_unreported);
+        if let Ok(Err(error)) = spawn_blocking(prune).await {
+            warn!(%error, "cannot delete old runs of jobs");
+        }
+        // Many jobs may end together.
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn follow_grants(services: &Services, ended: &Notify) {
     let mut assignments = services.assignments.clone();
     let mut followed = BTreeSet::new();
     let mut tasks = FuturesUnordered::new();
@@ -51,7 +79,10 @@ async fn follow_grants(services: &Services) {
         }
         tokio::select! {
             changed = assignments.changed() => if changed.is_err() { return },
-            Some(id) = tasks.next() => { followed.remove(&id); }
+            Some(id) = tasks.next() => {
+                followed.remove(&id);
+                ended.notify_one();
+            }
         }
     }
 }

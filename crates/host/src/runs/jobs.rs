@@ -72,6 +72,9 @@ impl PreparedJob {
             // group.
             Some(release.jobs(service).position(|job| job.name == reported.job))
         })?;
+
+        let mut recorded = grant.clone();
+        recorded.release.retain_jobs(|job| job.name == grant.job);
         let info = RunInfo {
             release: release.id.clone(),
             secrets: release.secrets,
@@ -79,7 +82,7 @@ impl PreparedJob {
             by,
             began_ms: 0,
             detached: true,
-            job: Some(grant.clone()),
+            job: Some(recorded),
             timeout: Some(job.timeout),
         };
         let request = Request { launch, mode: Mode::Detached, log_limit_bytes, open_files };
