@@ -12,6 +12,10 @@ pub(crate) struct Run {
     /// Start this scheduled job now, instead of a command. It keeps running if you disconnect.
     #[arg(long, value_name = "NAME", conflicts_with = "words")]
     pub(crate) job: Option<JobName>,
+    /// Mask secrets and escape control characters in a job's output, as on a terminal. Use it in
+    /// CI.
+    #[arg(long, conflicts_with_all = ["words", "detach"])]
+    pub(crate) mask: bool,
     /// Host to run on. Default: that of the agent you connect to, or another one that has a
     /// release; for a job, its usual host.
     #[arg(long)]

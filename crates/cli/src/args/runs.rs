@@ -26,6 +26,9 @@ pub(crate) enum Runs {
         /// Keep printing until the command exits.
         #[arg(short, long)]
         follow: bool,
+        /// Mask secrets and escape control characters. This is the default for a job on a terminal.
+        #[arg(long)]
+        mask: bool,
     },
     /// Stop a command, and wait until it has exited.
     Stop {

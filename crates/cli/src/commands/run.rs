@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::{
     Context,
     shared::{
-        run_console::{self, exit_code},
+        run_console::{self, Masking, exit_code},
         run_hosts::{self, Hosts},
         run_terminal,
     },
@@ -47,12 +47,12 @@ pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure>
     };
     let (input, queued) = mpsc::channel(QUEUED_CHUNKS);
     let mut output = client.run(start, queued).await.map_err(run_hosts::failure)?;
-    let started = run_console::print_until_status(&mut output, &service).await?;
+    let started = run_console::print_until_status(&mut output, &service, Masking::Off).await?;
     if args.detach {
         context.printer.run_detached(&started);
         return Ok(0);
     }
-    let printing = run_console::print_until_status(&mut output, &service);
+    let printing = run_console::print_until_status(&mut output, &service, Masking::Off);
     if args.no_stdin {
         // A closed connection is reported by the output stream.
         let _ = input.send(Item::EndOfInput(true)).await;

@@ -6,7 +6,7 @@ use model::{HostId, ServiceName};
 use super::{
     Context,
     shared::{
-        run_console::{self, exit_code},
+        run_console::{self, Masking, exit_code},
         run_hosts::{self, Hosts, host_of},
     },
 };
@@ -26,11 +26,17 @@ pub(super) async fn run(context: &mut Context, args: Runs) -> Result<u8, Failure
     let services = context.services_where(service_arg.name(), has_host).await?;
     match args {
         Runs::List { host, .. } => list(context, &services, host).await,
-        Runs::Logs { run, follow, .. } => {
+        Runs::Logs { run, follow, mask, .. } => {
             let (service, client) = find(context, &services, &run).await?;
-            let request = v1::ReadRunRequest { service: service.to_string(), run, follow };
+            let runs = client.list_runs(v1::ListRunsRequest { service: service.to_string() }).await;
+            // If the list fails, assume a job, and let the read report any lasting error.
+            let is_command = runs.iter().flatten().any(|it| it.run == run && it.job.is_empty());
+            let masking = Masking::choose(mask, !is_command);
+
+            let mask = masking != Masking::Off;
+            let request = v1::ReadRunRequest { service: service.to_string(), run, follow, mask };
             let mut output = client.read_run(request).await.map_err(run_hosts::failure)?;
-            exit_code(&run_console::print_until_closed(&mut output, &service).await?)
+            exit_code(&run_console::print_until_closed(&mut output, &service, masking).await?)
         }
         Runs::Stop { run, .. } => {
             let (service, client) = find(context, &services, &run).await?;

@@ -18,7 +18,8 @@ use crate::{
     commands::{
         Context, check_quorum, into_service, operator_name,
         shared::{
-            application, fleet_level, run_console,
+            application, fleet_level,
+            run_console::{self, Masking},
             run_hosts::{self, Hosts},
             scratch,
             wait::{OUTAGE_TIMEOUT, POLL_INTERVAL, is_transient},
@@ -49,7 +50,7 @@ pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Res
     };
     let run = GrantedRun { client: context.client.clone(), service, job, id };
     tokio::select! {
-        result = run.follow(context, args.detach) => result,
+        result = run.follow(context, args) => result,
         () = interrupted => Err(run.unfinished_error(Exit::Interrupted, "interrupted; the job keeps running")),
     }
 }
@@ -124,7 +125,8 @@ struct GrantedRun<'a> {
 }
 
 impl GrantedRun<'_> {
-    async fn follow(&self, context: &mut Context, detach: bool) -> Result<u8, Failure> {
+    async fn follow(&self, context: &mut Context, args: &Run) -> Result<u8, Failure> {
+        let Run { detach, mask, .. } = *args;
         let found = loop {
             let has_ended = self.lock(&self.wait_for(|lock| lock.started).await?).is_none();
             match self.find_on_host().await {
@@ -137,7 +139,7 @@ impl GrantedRun<'_> {
                 context.printer.run_detached(&status);
                 return Ok(0);
             }
-            Ok(Some((host, _))) => self.print_output(&host).await,
+            Ok(Some((host, _))) => self.print_output(&host, mask).await,
             Ok(None) => return self.fleet_result().await,
             Err(failure) => Err(failure),
         };
@@ -170,13 +172,16 @@ impl GrantedRun<'_> {
         Ok(runs.into_iter().find(|it| it.run == self.id).map(|status| (host, status)))
     }
 
-    async fn print_output(&self, host: &Client) -> Result<v1::RunStatus, Failure> {
+    async fn print_output(&self, host: &Client, mask: bool) -> Result<v1::RunStatus, Failure> {
+        let masking = Masking::choose(mask, true);
         let request = v1::ReadRunRequest {
             service: self.service.to_string(),
             run: self.id.clone(),
             follow: true,
+            mask: masking != Masking::Off,
         };
-        run_console::print_until_closed(&mut host.read_run(request).await?, &self.service).await
+        let mut output = host.read_run(request).await?;
+        run_console::print_until_closed(&mut output, &self.service, masking).await
     }
 
     /// Waits for the result in the fleet's status, which records whether the command failed, but

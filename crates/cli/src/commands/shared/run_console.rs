@@ -6,15 +6,45 @@ use api::{
     Exit, RunOutput,
     v1::{RunStatus, run_request::Item as Input, run_response::Item},
 };
-use model::ServiceName;
+use model::{
+    ServiceName,
+    output::{sanitize_lines, without_commands},
+};
 use nix::sys::signal::{SigSet, Signal};
 use rustix::io::Errno;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{reader, run_terminal};
+use super::{confirm, reader, run_terminal};
 use crate::{failure::Failure, render};
 
 const CHUNK_BYTES: usize = 32 << 10;
+
+/// Whether output is masked and escaped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Masking {
+    Off,
+    /// An older agent's output is only escaped.
+    Preferred,
+    Required,
+}
+
+impl Masking {
+    /// Without the flag, pipes and files get the exact bytes, on which scripts rely.
+    pub(crate) fn choose(has_flag: bool, is_job: bool) -> Self {
+        if has_flag {
+            return Self::Required;
+        }
+        if is_job && io::stdout().is_terminal() {
+            return Self::Preferred;
+        }
+        if is_job && confirm::is_ci() {
+            render::warn(
+                "secrets in the job's output are not masked; add --mask to keep them out of the CI log",
+            );
+        }
+        Self::Off
+    }
+}
 
 /// Like [`print_until_status`], but also fails if standard output is closed while the remote
 /// command writes nothing. Do not use this for an attached command: failing would stop that
@@ -22,9 +52,10 @@ const CHUNK_BYTES: usize = 32 << 10;
 pub(crate) async fn print_until_closed(
     output: &mut RunOutput,
     service: &ServiceName,
+    masking: Masking,
 ) -> Result<RunStatus, Failure> {
     tokio::select! {
-        status = print_until_status(output, service) => status,
+        status = print_until_status(output, service, masking) => status,
         () = reader::closed_before_result() => Err(write_failed(&io::ErrorKind::BrokenPipe.into())),
     }
 }
@@ -35,14 +66,28 @@ fn write_failed(error: &io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("write the command's output: {error}"), Some(next))
 }
 
-/// Prints the command's output unchanged, up to the next status.
+/// Prints the command's output, up to the next status.
 pub(crate) async fn print_until_status(
     output: &mut RunOutput,
     service: &ServiceName,
+    masking: Masking,
 ) -> Result<RunStatus, Failure> {
+    let mut has_warned = false;
     let reason = loop {
         let written = match output.next().await {
             Ok(Some(Item::Status(status))) => return Ok(status),
+            Ok(Some(Item::MaskedOutput(bytes))) => write(io::stdout(), escape(&bytes)).await,
+            Ok(Some(Item::Output(bytes))) if masking != Masking::Off => {
+                let text = "the host's agent is too old to mask secrets";
+                if masking == Masking::Required {
+                    let next = "upgrade it, or omit --mask";
+                    return Err(Failure::new(Exit::Rejected, text, Some(next)));
+                }
+                if !std::mem::replace(&mut has_warned, true) {
+                    render::warn(text);
+                }
+                write(io::stdout(), escape(&bytes)).await
+            }
             Ok(Some(Item::Output(bytes))) => write(io::stdout(), bytes).await,
             Ok(Some(Item::Errors(bytes))) => write(io::stderr(), bytes).await,
             Ok(Some(Item::Gap(_))) => {
@@ -62,6 +107,10 @@ pub(crate) async fn print_until_status(
         format!("lost the connection to the command: {reason}"),
         Some(&next),
     ))
+}
+
+fn escape(bytes: &[u8]) -> Vec<u8> {
+    without_commands(&sanitize_lines(&String::from_utf8_lossy(bytes))).as_bytes().to_vec()
 }
 
 /// Sends standard input and window sizes until `printing` ends.

@@ -1,6 +1,7 @@
 //! The calls behind the `run` command, which runs an operator's command on a host. They are never
 //! forwarded, so no other host can read the command's terminal or type into it.
 
+mod masked_lines;
 mod session;
 
 use std::{io, time::Duration};
@@ -13,12 +14,15 @@ use supervisor::runs::{Mode, Run};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::session::{Client, Session};
+use self::{
+    masked_lines::MaskedLines,
+    session::{Client, Session},
+};
 use super::{
     dispatch::{Dispatcher, Incoming},
     routing::Streamed,
 };
-use crate::services::RunningService;
+use crate::services::{RunningService, logs::LocalLogs};
 
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_COMMAND_BYTES: usize = 64 << 10;
@@ -141,7 +145,7 @@ async fn read(
     incoming: Incoming<v1::ReadRunRequest>,
     client: Client,
 ) -> Result<Streamed<v1::RunResponse>, Status> {
-    let v1::ReadRunRequest { service, run, follow } = incoming.message;
+    let v1::ReadRunRequest { service, run, follow, mask } = incoming.message;
     incoming.audit.set_run(&service, &run, None);
     let service = parse_service(&service)?;
     let run = find(dispatcher, &service, &run)?;
@@ -152,6 +156,7 @@ async fn read(
         ));
     }
     let permit = dispatcher.context().stream_limits.log_reader()?;
+    let masked = mask.then(|| MaskedLines::new(LocalLogs::of(dispatcher.context(), &service)));
     Ok(Session::open(
         run,
         service,
@@ -159,7 +164,7 @@ async fn read(
         dispatcher.context().stop.clone(),
         |session| async move {
             let _permit = permit;
-            session.replay(follow).await
+            session.replay(follow, masked).await
         },
     ))
 }

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Request, Status};
 
-use super::{Input, Streamed, unreadable};
+use super::{Input, MaskedLines, Streamed, unreadable};
 use crate::grpc::{
     auth::{principal::RemoteEnd, revocation::RoleWatch},
     listener::liveness::Suspendable,
@@ -93,7 +93,11 @@ impl Session {
     }
 
     /// Sends a detached command's output, then its state.
-    pub(super) async fn replay(self, follow: bool) -> io::Result<()> {
+    pub(super) async fn replay(
+        self,
+        follow: bool,
+        mut masked: Option<MaskedLines>,
+    ) -> io::Result<()> {
         let mut offset = 0;
         loop {
             // Read the status before the output, so that the last lines before an exit are not
@@ -101,17 +105,28 @@ impl Session {
             let status = self.run.status()?;
             let (start, chunk) = self.run.read_output(offset)?;
             if start != offset {
+                self.flush(masked.as_mut()).await?;
                 self.send(Item::Gap(true)).await?;
             }
             offset = start + chunk.len() as u64;
             if !chunk.is_empty() {
-                self.send(Item::Output(chunk)).await?;
+                let item = match &mut masked {
+                    Some(lines) => Item::MaskedOutput(lines.push(&chunk)),
+                    None => Item::Output(chunk),
+                };
+                self.send(item).await?;
             } else if follow && status.exit.is_none() {
                 sleep(POLL_INTERVAL).await;
             } else {
+                self.flush(masked.as_mut()).await?;
                 return self.send_status(status).await;
             }
         }
+    }
+
+    async fn flush(&self, masked: Option<&mut MaskedLines>) -> io::Result<()> {
+        let Some(lines) = masked else { return Ok(()) };
+        self.send(Item::MaskedOutput(lines.flush())).await
     }
 
     async fn copy(&self, stream: Option<&Stream>, item: fn(Vec<u8>) -> Item) -> io::Result<()> {
