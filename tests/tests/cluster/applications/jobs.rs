@@ -1,5 +1,7 @@
 //! Scheduled jobs on real agents.
 
+mod output;
+
 use std::{
     fs,
     path::{Path, PathBuf},
