@@ -7,6 +7,9 @@ use crate::{
     v1::{JobDefinition, JobLock, JobOutcome, JobResult, JobStatus, Release, ServiceStatus},
 };
 
+/// The warning for a run that left processes behind.
+pub const KILLED_PROCESSES: &str = "the job's background processes were killed when its command exited; make the command wait for them";
+
 impl ServiceStatus {
     #[must_use]
     pub fn job(&self, name: &str) -> Option<&JobStatus> {
@@ -43,16 +46,20 @@ impl JobStatus {
         format!("{} ({}){next}", self.schedule, self.zone)
     }
 
-    /// The current run, why the job cannot start, and the last skipped time.
+    /// The current run, why the job cannot start, and the work that it has lost.
     pub fn notes(&self) -> impl Iterator<Item = String> {
         let running = self.lock.as_ref().map(|lock| {
             format!("{} as {} since {} UTC", lock.activity(), lock.run, date(lock.granted_at_ms))
         });
         let blocked = self.blocked_by.as_ref().map(|why| format!("cannot start: {why}"));
-        let skipped = self
-            .last_skipped_ms
-            .map(|at| format!("skipped {} UTC, because it was still running", date(at)));
-        [running, blocked, skipped].into_iter().flatten()
+        let skipped = self.last_skipped_ms.map(|at| match self.skipped {
+            0 => format!("skipped {} UTC, because it was still running", date(at)),
+            count => format!("skipped {count} of its due times, most recently {} UTC", date(at)),
+        });
+        let killed = self.last_killed_ms.map(|at| {
+            format!("background processes were killed at {} UTC, when its command exited", date(at))
+        });
+        [running, blocked, skipped, killed].into_iter().flatten()
     }
 }
 

@@ -23,7 +23,7 @@ mod failure;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
 pub mod format;
-mod jobs;
+pub mod jobs;
 pub mod limits;
 mod logs;
 mod operation;

@@ -53,6 +53,7 @@ pub(crate) enum Program<'a> {
     Serve,
     Migrate,
     Contract,
+    Job(&'a [String]),
     /// An operator's program, with its arguments.
     Other(&'a [String]),
 }
@@ -225,7 +226,7 @@ impl ResolvedService {
             }
             Program::Migrate => self.tasks.migrate.as_deref(),
             Program::Contract => self.tasks.contract.as_deref(),
-            Program::Other(args) => Some(args),
+            Program::Job(args) | Program::Other(args) => Some(args),
         }
     }
 
@@ -238,7 +239,7 @@ impl ResolvedService {
             (Program::Serve, Some(name)) if self.programs.command.is_some() => root.join(name),
             (Program::Other(_), Some(name)) if name.contains('/') => root.join(name),
             // The child searches `PATH`, after it has changed its user.
-            (Program::Other(_), _) => return args.to_vec(),
+            (Program::Other(_), _) | (Program::Job(_), None) => return args.to_vec(),
             (_, Some(name)) => checks::defined_program(root, name),
         };
         [path.display().to_string()].into_iter().chain(args.iter().skip(1).cloned()).collect()

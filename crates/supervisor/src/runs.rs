@@ -3,6 +3,7 @@
 //!
 //! A run is never restarted or retried, so it needs no fence. Its state is read from its directory.
 
+pub(crate) mod leftovers;
 mod orphaned;
 mod start;
 mod streams;
@@ -93,6 +94,10 @@ pub struct Status {
     /// An operator or a lost connection interrupted the command.
     pub stopped: bool,
     pub timed_out: bool,
+    /// Why the job could not start, with secrets masked.
+    pub not_started: Option<String>,
+    /// The job left processes behind, which were killed.
+    pub left_processes: bool,
     /// The host has rebooted since the start.
     pub has_rebooted: bool,
     /// Zero until the command has ended, and if its end was not observed.
@@ -102,7 +107,7 @@ pub struct Status {
 /// Agents of other releases read this file, so new fields need defaults.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
-    about: RunInfo,
+    pub(crate) about: RunInfo,
     boot: String,
     /// The keeper's process, or the agent's until the keeper has started.
     pub(crate) keeper: Identity,
@@ -113,6 +118,8 @@ pub(crate) struct Record {
     pub(crate) stopped: bool,
     #[serde(default)]
     pub(crate) timed_out: bool,
+    #[serde(default)]
+    pub(crate) left_processes: bool,
     /// The start, in clock ticks since the boot.
     #[serde(default)]
     began_ticks: u64,
@@ -193,8 +200,19 @@ impl Run {
             }
         }
         let has_rebooted = record.boot != processes::boot_id()?;
-        let Record { about, exit, stopped, timed_out, duration, .. } = record;
-        Ok(Status { about, exit, stopped, timed_out, has_rebooted, duration })
+        // A reason without this exit code is the keeper's, which is not masked.
+        let not_started = record.not_started.filter(|_| record.exit == Some(start::NOT_STARTED));
+        let Record { about, exit, stopped, timed_out, left_processes, duration, .. } = record;
+        Ok(Status {
+            about,
+            exit,
+            stopped,
+            timed_out,
+            not_started,
+            left_processes,
+            has_rebooted,
+            duration,
+        })
     }
 
     /// Whether the keeper has started the command.

@@ -107,3 +107,15 @@ async fn job_runs_in_image_behind_entry_point() -> Result<()> {
     deploy(&fixture, "one", &manifest, &config).await?;
     expect_exit(&fixture, &[], 0, "run --job report", (0, "report production one")).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_reports_killed_processes_without_the_key() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    let manifest = format!(
+        "{HEADLESS}[job.tidy]\nschedule = '0 0 29 2 *'\ncommand = ['sh', '-c', 'true']\n\
+         [job.report]\nschedule = '0 0 29 2 *'\ncommand = ['sh', '-c', 'sleep 600 &']\n"
+    );
+    deploy(&fixture, "one", &manifest, &json!({ "Cmd": ["sleep", "1000"] })).await?;
+    assert!(!run_ok(&fixture, &[0], "run --job tidy").await?.contains("killed"));
+    expect_exit(&fixture, &[], 0, "run --job report", (0, "were killed")).await.map(drop)
+}

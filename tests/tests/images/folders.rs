@@ -363,3 +363,26 @@ async fn services_sharing_a_uid_range_must_both_block_metadata() -> Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_user_waits_for_a_running_job() -> Result<()> {
+    let fixture = fleet("", "").await?;
+    let manifest = web_manifest(&format!(
+        "{SEPARATE}[job.report]\nschedule = '0 0 29 2 *'\n\
+         command = ['sh', '-c', 'until [ -e storage/finish ]; do sleep 0.1; done; echo done > storage/db']\n"
+    ));
+    push(&fixture, &manifest).await?;
+    run_ok(&fixture, &[0], "run --job report --detach").await?;
+
+    let command = push_command(&fixture, &manifest, "2000")?;
+    let finish_job = async {
+        wait_for_output(&fixture, "status", "while the job report runs").await?;
+        run_in_image(&fixture, "touch storage/finish").await
+    };
+    tokio::try_join!(run_ok(&fixture, &[0], &command), finish_job)?;
+    assert_eq!(
+        run_in_image(&fixture, "id -u >> storage/db; cat storage/db").await?,
+        "done\n2000\n"
+    );
+    Ok(())
+}

@@ -1,4 +1,4 @@
-//! The messages about jobs that fail or cannot start.
+//! The messages about jobs that fail, cannot start, or leave processes behind.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +40,12 @@ pub(super) fn warnings(status: &StatusResponse, outbox: &Outbox) -> BTreeMap<Pro
             warnings.insert(
                 failed,
                 message(last.verb(), format!("it {last}"), last.output_hint(service)),
+            );
+        }
+        if job.last.as_ref().is_some_and(|last| job.last_killed_ms == Some(last.ended_ms)) {
+            warnings.insert(
+                problem("job_left_processes"),
+                message("left processes behind", api::jobs::KILLED_PROCESSES.into(), None),
             );
         }
         if job.stalled {

@@ -8,11 +8,14 @@ use std::{collections::BTreeSet, io, time::Duration};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use host::{
     driver::Reporter as _,
-    runs::jobs::{self, JobOptions, PreparedJob},
+    runs::{
+        RunError,
+        jobs::{self, JobOptions, PreparedJob},
+    },
 };
 use model::{
     ServiceName,
-    fleet::{JobEnd, JobReport, JobRun, JobTrigger, Report},
+    fleet::{JobEnd, JobReport, JobRun, JobTrigger, Report, since},
     host::Answer,
 };
 use ports::fault::Chain;
@@ -120,10 +123,11 @@ struct Grant<'a> {
 impl Grant<'_> {
     /// Runs the job, and reports its end until the fleet removes the grant. Returns the run's id.
     async fn follow(self) -> String {
-        let (end, duration) = match self.start().await {
+        let (end, duration, left_processes) = match self.start().await {
             Ok(()) => self.wait_for_end().await,
-            Err(reason) => (JobEnd::NotStarted { reason }, Duration::ZERO),
+            Err(reason) => (JobEnd::NotStarted { reason }, Duration::ZERO, false),
         };
+        let level = self.services.assignments.borrow().level;
         while self.assigned().is_some() {
             info!(service = %self.service, run = self.run.id(), ?end, "a job has ended");
             let job = self.run.job.clone();
@@ -132,6 +136,7 @@ impl Grant<'_> {
                 fence: self.run.fence,
                 end: end.clone(),
                 duration,
+                left_processes: left_processes && level >= since::LOST_JOB_WORK,
             })
             .await;
             sleep(RETRY_INTERVAL).await;
@@ -174,13 +179,24 @@ impl Grant<'_> {
                 if !context.stop.is_cancelled() && self.ask_to_start().await {
                     info!(service = %self.service, run = self.run.id(), "starting a job");
                     let started = async { prepared?.start().await }.await;
-                    return started
-                        .map_err(|error| running.world.mask().excerpt(&Chain(&error).to_string()));
+                    return started.map_err(|error| self.record_not_started(&running, &error));
                 }
             }
             sleep(RETRY_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Keeps the run for `runs list`, and returns the masked reason.
+    fn record_not_started(&self, running: &RunningService, error: &RunError) -> String {
+        let reason = running.world.mask().excerpt(&Chain(error).to_string());
+        let by = self.options(running).by;
+        if let Err(error) =
+            jobs::record_not_started(&running.world, &self.service, &self.run, by, &reason)
+        {
+            warn!(run = self.run.id(), %error, "cannot record a job that did not start");
+        }
+        reason
     }
 
     /// The job's service, unless this host declines jobs. The fleet may grant a job before it
@@ -218,7 +234,8 @@ impl Grant<'_> {
         self.assigned().is_some()
     }
 
-    async fn wait_for_end(&self) -> (JobEnd, Duration) {
+    /// Returns the result, the duration, and whether the command left processes behind.
+    async fn wait_for_end(&self) -> (JobEnd, Duration, bool) {
         let parent =
             host::runs::dir(&self.services.context.settings.agent.state_dir, &self.service);
         let run = Run::at(parent.join(self.run.id()));
@@ -226,7 +243,7 @@ impl Grant<'_> {
         loop {
             let checked = match run.status() {
                 Ok(status) => match jobs::end_of(&status) {
-                    Some(end) => return (end, status.duration),
+                    Some(end) => return (end, status.duration, status.left_processes),
                     None => run.enforce_timeout(),
                 },
                 // A run's record is written before its keeper is spawned, so without a record the
@@ -235,7 +252,7 @@ impl Grant<'_> {
                     let reason =
                         "its host has no record of it; the agent may have died before the start"
                             .into();
-                    return (JobEnd::Unknown { reason }, Duration::ZERO);
+                    return (JobEnd::Unknown { reason }, Duration::ZERO, false);
                 }
                 Err(error) => Err(error),
             };

@@ -42,6 +42,8 @@ pub(super) fn list(
             lock,
             last_success_ms: record.last_success.map(|at| at.0),
             last_skipped_ms: record.last_skipped.map(|at| at.0),
+            skipped: record.skipped,
+            last_killed_ms: record.last_killed.map(|at| at.0),
             next_ms: forecast.and_then(|it| it.next).map(|at| at.0),
             stalled: overdue.is_some()
                 || forecast

@@ -28,7 +28,9 @@ pub(super) async fn run(context: &mut Context, args: Runs) -> Result<u8, Failure
         Runs::List { host, .. } => list(context, &services, host).await,
         Runs::Logs { run, follow, mask, .. } => {
             let (service, client) = find(context, &services, &run).await?;
-            let runs = client.list_runs(v1::ListRunsRequest { service: service.to_string() }).await;
+            let request =
+                v1::ListRunsRequest { service: service.to_string(), with_not_started: true };
+            let runs = client.list_runs(request).await;
             // If the list fails, assume a job, and let the read report any lasting error.
             let is_command = runs.iter().flatten().any(|it| it.run == run && it.job.is_empty());
             let masking = Masking::choose(mask, !is_command);
@@ -57,7 +59,9 @@ async fn find(
 ) -> Result<(ServiceName, Client), Failure> {
     let client = Hosts::new(&context.client, &services[0]).await?.client(host_of(run)?).await?;
     for service in &services[1..] {
-        let runs = client.list_runs(v1::ListRunsRequest { service: service.to_string() }).await;
+        let runs = client
+            .list_runs(v1::ListRunsRequest { service: service.to_string(), with_not_started: true })
+            .await;
         // A service that refuses `run` has no runs.
         if runs.unwrap_or_default().iter().any(|found| found.run == run) {
             return Ok((service.clone(), client));
@@ -80,7 +84,8 @@ async fn list(
             None => hosts.names().await?,
         };
         for host in names {
-            let request = v1::ListRunsRequest { service: service.to_string() };
+            let request =
+                v1::ListRunsRequest { service: service.to_string(), with_not_started: true };
             match hosts.client(&host).await?.list_runs(request).await {
                 Ok(found) => runs.extend(found),
                 Err(_) if missing.contains(&host) => (),

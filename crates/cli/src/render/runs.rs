@@ -47,6 +47,8 @@ fn state(status: &RunStatus) -> String {
         _ if status.running => "running".into(),
         _ if status.timed_out => "timed out".into(),
         _ if status.stopped => "stopped".into(),
+        _ if status.not_started => "did not start".into(),
+        Some(code) if status.left_processes => format!("exit code {code}, leftovers killed"),
         Some(code) => format!("exit code {code}"),
         None => "result unknown".into(),
     }

@@ -268,7 +268,11 @@ fn downtime_line(downtime: Downtime) -> &'static str {
 fn job_list(service: &ServiceStatus, options: RenderOptions) -> Vec<String> {
     const SHOWN: usize = 10;
     let has_problem = |job: &JobStatus| {
-        job.stalled || job.last.as_ref().is_some_and(|it| it.is_failure() || !it.reason.is_empty())
+        job.stalled
+            || job
+                .last
+                .as_ref()
+                .is_some_and(|it| it.is_failure() || job.last_killed_ms == Some(it.ended_ms))
     };
 
     let mut jobs: Vec<_> = service.jobs.iter().collect();

@@ -318,7 +318,10 @@ fn folder_obstacle(
                 path.display()
             )
         });
-        folders.obstacle(definition).or(takeover_problem)
+        folders
+            .obstacle(definition)
+            .or(takeover_problem)
+            .or_else(|| folders.job_obstacle(&release.id, definition))
     };
     let resolver = Resolver::new(settings, name, host);
     // An image's user is known only once it is unpacked.

@@ -11,6 +11,7 @@ mod executable;
 pub mod exposed_ports;
 mod image;
 mod inner_ports;
+pub mod jobs;
 mod listeners;
 pub mod open_ports;
 pub mod service;

@@ -58,7 +58,9 @@ async fn create_folders(image: &Image, definition: &Definition, phase: Phase) ->
         image.folders(|folders| {
             folders.create_for_image(&image, &definition, phase != Phase::Staging)?;
             match phase {
-                Phase::Start { may_take_over: true } => folders.take_over(&definition),
+                Phase::Start { may_take_over: true } => {
+                    folders.take_over(&image.release, &definition)
+                }
                 _ => Ok(()),
             }
         })

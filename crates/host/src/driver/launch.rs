@@ -35,6 +35,8 @@ pub(crate) enum Purpose<'a> {
     Serve,
     /// A program that runs while this host holds the migration lock.
     Task(TaskStep),
+    /// A job's command.
+    Job(&'a [String]),
     /// An operator's program, with its arguments.
     Command(&'a str, &'a [String]),
 }
@@ -188,7 +190,7 @@ impl World {
                 folders.mirror(&release, &staged, &definition)?;
             }
             if may_take_over {
-                folders.take_over(&definition)?;
+                folders.take_over(&release.id, &definition)?;
             }
             Ok::<_, io::Error>(updated_login)
         };
@@ -263,6 +265,7 @@ fn command(
                 Ok(service.programs.before_migrate.clone().unwrap_or_default())
             }
         },
+        Purpose::Job(command) => service.argv(Program::Job(command)),
         Purpose::Command(program, arguments) => {
             service.argv(Program::Other(&[&[program.to_owned()], arguments].concat()))
         }

@@ -4,6 +4,7 @@ use std::{io, path::Path};
 
 use model::{
     ServiceName,
+    definition::JobDefinition,
     fleet::{JobEnd, JobRun},
 };
 use ports::{Fault, FaultKind, supervisor::Exit};
@@ -44,22 +45,8 @@ impl PreparedJob {
         let JobOptions { by, scheduled_at, log_limit_bytes, open_files } = options;
         let release = &grant.release;
         let job = release.jobs(service).find(|job| job.name == grant.job).ok_or(RunError::Empty)?;
-        let (program, arguments) = job.command.split_first().ok_or(RunError::Empty)?;
-        // Unlike `verify`, this checks the signatures.
-        if !world.store.staged().await?.contains(&release.id) {
-            let why = "this host does not have it, or does not accept its signatures";
-            return Err(Fault::new(FaultKind::Permanent, "check the release", why).into());
-        }
-        let root = world.store.verify(&release.id).await?;
-        let mut launch = world
-            .prepare_launch(grant.fence, release, root, Purpose::Command(program, arguments))
-            .await?;
-        launch.environment.extend([
-            ("DEPLOYINATOR_RUN".into(), grant.id()),
-            ("DEPLOYINATOR_JOB".into(), grant.job.to_string()),
-            ("DEPLOYINATOR_SCHEDULED_AT".into(), scheduled_at),
-        ]);
 
+        // This comes first, because a run that cannot start is recorded too.
         let parent = dir(&world.context.directories.state, service);
         let assigned =
             world.context.assignments.borrow().jobs.get(service).cloned().unwrap_or_default();
@@ -73,18 +60,21 @@ impl PreparedJob {
             Some(release.jobs(service).position(|job| job.name == reported.job))
         })?;
 
-        let mut recorded = grant.clone();
-        recorded.release.retain_jobs(|job| job.name == grant.job);
-        let info = RunInfo {
-            release: release.id.clone(),
-            secrets: release.secrets,
-            command: job.command.clone(),
-            by,
-            began_ms: 0,
-            detached: true,
-            job: Some(recorded),
-            timeout: Some(job.timeout),
-        };
+        // Unlike `verify`, this checks the signatures.
+        if !world.store.staged().await?.contains(&release.id) {
+            let why = "this host does not have it, or does not accept its signatures";
+            return Err(Fault::new(FaultKind::Permanent, "check the release", why).into());
+        }
+        let root = world.store.verify(&release.id).await?;
+        let mut launch =
+            world.prepare_launch(grant.fence, release, root, Purpose::Job(&job.command)).await?;
+        launch.environment.extend([
+            ("DEPLOYINATOR_RUN".into(), grant.id()),
+            ("DEPLOYINATOR_JOB".into(), grant.job.to_string()),
+            ("DEPLOYINATOR_SCHEDULED_AT".into(), scheduled_at),
+        ]);
+
+        let info = run_info(grant, job, by);
         let request = Request { launch, mode: Mode::Detached, log_limit_bytes, open_files };
         Ok(Self { run: Run::at(parent.join(grant.id())), info, request })
     }
@@ -95,6 +85,35 @@ impl PreparedJob {
         self.run.start(&own_program::keeper(), info, &self.request, &Modes::default()).await?;
         Ok(())
     }
+}
+
+fn run_info(grant: &JobRun, job: &JobDefinition, by: String) -> RunInfo {
+    let mut recorded = grant.clone();
+    recorded.release.retain_jobs(|job| job.name == grant.job);
+    RunInfo {
+        release: grant.release.id.clone(),
+        secrets: grant.release.secrets,
+        command: job.command.clone(),
+        by,
+        began_ms: clock::wall().0,
+        detached: true,
+        job: Some(recorded),
+        timeout: Some(job.timeout),
+    }
+}
+
+/// Records a run that could not start.
+pub fn record_not_started(
+    world: &World,
+    service: &ServiceName,
+    grant: &JobRun,
+    by: String,
+    reason: &str,
+) -> Result<(), RunError> {
+    let job =
+        grant.release.jobs(service).find(|job| job.name == grant.job).ok_or(RunError::Empty)?;
+    let run = Run::at(dir(&world.context.directories.state, service).join(grant.id()));
+    Ok(run.record_not_started(run_info(grant, job, by), reason)?)
 }
 
 /// The service's running jobs, with their grants.
@@ -109,6 +128,9 @@ pub fn running(state_dir: &Path, service: &ServiceName) -> io::Result<Vec<(Run, 
 #[must_use]
 pub fn end_of(status: &Status) -> Option<JobEnd> {
     Some(match status.exit.as_ref()? {
+        _ if let Some(reason) = &status.not_started => {
+            JobEnd::NotStarted { reason: reason.clone() }
+        }
         _ if status.timed_out => JobEnd::TimedOut,
         _ if status.stopped && status.has_rebooted => {
             JobEnd::Failed { reason: "its host shut down".into() }

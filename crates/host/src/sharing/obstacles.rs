@@ -184,7 +184,17 @@ pub(crate) fn takeover_obstacle(
 
 /// The definition from the service's serving release, if `path` is one of its persistent folders.
 fn definition_using(state: &Path, service: &ServiceName, path: &Path) -> Option<Definition> {
-    let definition = Definition::of(&serving(state, service)?, service, &BTreeSet::new()).ok()?;
+    release_using(state, service, &serving(state, service)?, path)
+}
+
+/// The release's definition of the service, if it uses the persistent folder at `path`.
+pub(crate) fn release_using(
+    state: &Path,
+    service: &ServiceName,
+    release: &Release,
+    path: &Path,
+) -> Option<Definition> {
+    let definition = Definition::of(release, service, &BTreeSet::new()).ok()?;
     let path = path.canonicalize().ok()?;
     let data = Data::of(state, service);
     let is_used = definition.persistent.iter().any(|name| {

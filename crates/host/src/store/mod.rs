@@ -199,6 +199,12 @@ impl HostStore {
         }
     }
 
+    /// The files of a release that was uploaded or fetched to this host.
+    pub(crate) fn unstaged_root(&self, release: &ReleaseId) -> Option<PathBuf> {
+        let Kind::Directory(store) = &self.kind else { return None };
+        store.unstaged_root(release)
+    }
+
     fn nix(&self) -> Option<&nixstore::Store> {
         if let Kind::Nix(store) = &self.kind { Some(store) } else { None }
     }

@@ -14,11 +14,12 @@ use std::{
 };
 
 use config::Definition;
+use model::ReleaseId;
 use rustix::fs::{AtFlags, Dev, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, openat};
 
 use super::{Folders, LOCK, parent, with_path};
 use crate::{
-    data,
+    checks, data,
     sharing::{Sharing, obstacles},
 };
 
@@ -63,9 +64,23 @@ impl Folders<'_> {
         })
     }
 
+    /// Why the release must wait for a running job, which would lose access to its files.
+    pub(crate) fn job_obstacle(
+        &self,
+        release: &ReleaseId,
+        definition: &Definition,
+    ) -> Option<String> {
+        self.inaccessible_folders(definition)
+            .find_map(|(path, _)| checks::jobs::folder_obstacle(self.state, release, &path))
+    }
+
     /// Gives this account the files of the service's previous user. No process of the service may
     /// be running.
-    pub(crate) fn take_over(&self, definition: &Definition) -> io::Result<()> {
+    pub(crate) fn take_over(&self, release: &ReleaseId, definition: &Definition) -> io::Result<()> {
+        if let Some(obstacle) = self.job_obstacle(release, definition) {
+            return Err(io::Error::other(obstacle));
+        }
+
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let gid =
             self.account.map_or_else(|| rustix::process::getegid().as_raw(), |account| account.gid);

@@ -9,7 +9,7 @@ use super::{Hold, HoldReason, ServicePlanner, Sightings};
 use crate::{
     HostId, JobName, ServiceName, Timestamp,
     definition::Schedule,
-    fleet::{Fleet, Job, JobStep, JobWait, Mutation, Obstacle, View},
+    fleet::{Fleet, Job, JobStep, JobWait, Mutation, Obstacle, View, since},
     time::WallTime,
 };
 
@@ -18,6 +18,8 @@ pub const MAX_CLOCK_SKEW_MS: u64 = 120_000;
 /// A removed job's record is kept this long. If a push defines the job again, it then does not run
 /// a second time for a due time that was already handled.
 const RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
+/// Limits the work of one plan after a long outage. Further steps count the rest.
+const MAX_SKIPS_PER_STEP: u64 = 1000;
 
 /// The due times around a moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,16 +125,43 @@ impl JobPlanner<'_> {
                 .then_some(JobStep::Forget);
         }
         let due = forecast.next.filter(|next| *next <= self.wall)?;
+        let counts_skips = self.fleet.level >= since::LOST_JOB_WORK;
+        if counts_skips
+            && let Some(skip) = self.skip_between(schedule?, view.job_handled_until(job), due)
+        {
+            return Some(skip);
+        }
+
         // Skip a due time that fell within the last run. This is decided only after the run,
         // because a job on a silent host may have ended long ago.
         if record.last.as_ref().is_some_and(|last| due > last.began && due < last.ended) {
-            return Some(JobStep::Skip { due });
+            return Some(JobStep::Skip { due, count: counts_skips.into() });
         }
         let host = self.choose_host(view, job).ok()?.clone();
         Some(JobStep::Grant { host, due, now: self.wall })
     }
 
+    /// Skips the due times that `latest` has overtaken, if there are any.
+    fn skip_between(
+        &self,
+        schedule: &Schedule,
+        handled: WallTime,
+        latest: WallTime,
+    ) -> Option<JobStep> {
+        let mut due = handled;
+        let mut count = 0;
+        while count < MAX_SKIPS_PER_STEP
+            && let Some(next) = (self.calendar)(schedule, due).ok()?.next
+            && next < latest
+        {
+            due = next;
+            count += 1;
+        }
+        (count > 0).then_some(JobStep::Skip { due, count })
+    }
+
     fn choose_host<'v>(&self, view: &View<'v>, job: &JobName) -> Result<&'v HostId, JobWait> {
+        view.check_last_job_host(job)?;
         // A host that has not reported to a new leader yet is eligible too. If it is down, its
         // grant is revoked later.
         let host = view.choose_job_host(job, |host| !self.sightings.is_silent(host, self.now))?;

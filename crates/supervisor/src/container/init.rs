@@ -27,7 +27,7 @@ use super::{
     Mode, REPORT_VARIABLE, SPEC_VARIABLE, SUBCOMMAND, Spec, VARIABLE_PREFIX, bundle, configuration,
     context, mounts, output::LogPipe, reaper, runc::Runc, scratch::Scratch,
 };
-use crate::{keeper::signal_number, processes};
+use crate::{keeper::signal_number, processes, runs::leftovers};
 
 /// Begins the last line of init's standard error if the container could not be started.
 pub const ERROR_PREFIX: &str = "deployinator: cannot start the container: ";
@@ -76,10 +76,23 @@ fn as_init(argv: &[OsString]) -> io::Result<u8> {
         let _ = report.as_mut().map(|report| write!(report, "{error}"));
     })?;
     drop(report);
-    match started {
-        Started::Running(program) => init.supervise(program),
-        Started::Ended(code) => Ok(code),
+    let code = match started {
+        Started::Running(program) => init.supervise(program)?,
+        Started::Ended(code) => return Ok(code),
+    };
+
+    let is_job = env::var_os(format!("{VARIABLE_PREFIX}DEPLOYINATOR_JOB")).is_some();
+    if is_job && leftovers::outlast_grace(has_other_processes) {
+        // Complete the log first: the notice must be its last line.
+        drop(init);
+        let _ = io::stderr().write_all(leftovers::NOTICE.as_bytes());
     }
+    Ok(code)
+}
+
+/// Whether any process besides init and the reaper is left.
+fn has_other_processes() -> bool {
+    processes::all().is_ok_and(|alive| alive.len() > 2)
 }
 
 /// Reopens the inherited pipe, so that the container does not inherit it too.
@@ -216,8 +229,7 @@ impl Init {
             if self.spec.forwards_signals {
                 let _ = kill(ALL_PROCESSES, stop_signal);
             }
-            // Wait until only init and the reaper are left.
-            while processes::all().is_ok_and(|alive| alive.len() > 2) {
+            while has_other_processes() {
                 self.copy_output(None, Some(&STOP_POLL_INTERVAL))?;
             }
         }

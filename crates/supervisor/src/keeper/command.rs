@@ -29,7 +29,7 @@ use crate::{
     cgroup::Group,
     logs,
     processes::{self, GroupLeader, Identity},
-    runs::{Mode, Record, Request, Run},
+    runs::{Mode, Record, Request, Run, leftovers},
 };
 
 /// The time between the stop signal and SIGKILL.
@@ -64,6 +64,9 @@ async fn event_loop(dir: &Path) -> io::Result<()> {
             // neither find nor stop it.
             if run.save(&record).is_ok() {
                 events.supervise(&run, &request, process, &mut record).await;
+                if record.about.job.is_some() && !record.stopped && !record.timed_out {
+                    record.left_processes = has_left_processes(&run, &request.launch, process);
+                }
             }
             kill_remaining(&request.launch, process).await;
         }
@@ -214,6 +217,17 @@ fn signal_all(launch: &Launch, identity: Identity, signo: Signal) -> bool {
     let leader = GroupLeader { identity, environment: &launch.environment };
     let members = processes::members(&candidates, leader, None, std::process::id());
     processes::signal_all(&members, identity, signo).is_err() || !members.is_empty()
+}
+
+fn has_left_processes(run: &Run, launch: &Launch, command: Identity) -> bool {
+    if launch.options.container.is_some() {
+        return leftovers::has_notice(run).unwrap_or(false);
+    }
+    leftovers::outlast_grace(|| {
+        reap(command);
+        // The keeper adopts orphans, so this fails only once it has no descendants.
+        process::wait(WaitOptions::NOHANG).is_ok()
+    })
 }
 
 /// Kills leftover processes, which would keep the output open and use a release that is no longer

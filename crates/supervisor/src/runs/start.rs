@@ -8,12 +8,34 @@ use std::{
     time::Duration,
 };
 
+use ports::supervisor::Exit;
 use tokio::{process::Child, time::timeout};
 
 use super::{Attachment, Modes, Record, Request, Run, RunInfo, streams};
 use crate::{client::spawn::isolated, processes};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The exit code that a shell gives a command that it cannot find.
+pub(super) const NOT_STARTED: Exit = Exit::Code(127);
+
+impl Record {
+    fn new(about: RunInfo) -> io::Result<Self> {
+        let agent = processes::identify(std::process::id())?;
+        Ok(Self {
+            about,
+            boot: processes::boot_id()?,
+            keeper: agent,
+            process: None,
+            not_started: None,
+            exit: None,
+            stopped: false,
+            timed_out: false,
+            left_processes: false,
+            began_ticks: processes::ticks(),
+            duration: Duration::ZERO,
+        })
+    }
+}
 
 impl Run {
     /// Spawns the `keeper` executable to run the command. Returns the command's streams, unless it
@@ -29,19 +51,8 @@ impl Run {
         request: &Request,
         modes: &Modes,
     ) -> io::Result<Option<Attachment>> {
-        let agent = processes::identify(std::process::id())?;
-        let record = Record {
-            about,
-            boot: processes::boot_id()?,
-            keeper: agent,
-            process: None,
-            not_started: None,
-            exit: None,
-            stopped: false,
-            timed_out: false,
-            began_ticks: processes::ticks(),
-            duration: Duration::ZERO,
-        };
+        let record = Record::new(about)?;
+        let agent = record.keeper;
         let discard = |error| {
             // Ignore cleanup errors, and report the original error.
             let _ = self.remove();
@@ -70,6 +81,17 @@ impl Run {
         // Reap the keeper when it exits.
         tokio::spawn(async move { child.wait().await });
         Ok(attachment)
+    }
+
+    /// Records a detached run that could not start. The reason becomes its output.
+    pub fn record_not_started(&self, about: RunInfo, reason: &str) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+        fs::write(self.output_file(), format!("{reason}\n"))?;
+        self.save(&Record {
+            not_started: Some(reason.to_owned()),
+            exit: Some(NOT_STARTED),
+            ..Record::new(about)?
+        })
     }
 
     fn spawn(

@@ -60,6 +60,13 @@ impl Archives {
         &self.directories
     }
 
+    /// The files of a release that was uploaded or fetched to this host.
+    #[must_use]
+    pub fn unstaged_root(&self, release: &ReleaseId) -> Option<PathBuf> {
+        let copies = self.fetches.all_finished();
+        copies.iter().find(|it| it.listing.id() == *release).map(|it| it.folder.0.clone())
+    }
+
     /// The configuration of an image that is staged, or was uploaded or fetched to this host.
     /// Performs blocking I/O.
     #[must_use]

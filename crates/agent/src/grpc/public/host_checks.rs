@@ -216,6 +216,7 @@ pub(crate) async fn check_local(
             .or_else(|| definition::obstacle(&settings, &name, &release, &push))
             .or(ports.obstacle);
         let mut warnings = ports.warnings;
+        warnings.extend(host::checks::jobs::program_warnings(&settings, &store, &name, &release));
         if let Some(service_settings) = settings.services.get(&name) {
             warnings.extend(definition::override_warning(service_settings, &name, &release));
             warnings.extend(definition::limits_warning(service_settings, &name, &release));

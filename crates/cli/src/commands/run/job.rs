@@ -83,6 +83,9 @@ async fn explain_refusal(
         Some(lock) => {
             format!("follow it: `deployinator runs logs {} --service {service} --follow`", lock.run)
         }
+        None if text.ends_with("is being updated") => {
+            "run it again after the update, or move it with --host".to_owned()
+        }
         None => format!("see what the job waits for: `deployinator status {service}`"),
     };
     Failure::new(Exit::Rejected, text, Some(&next))
@@ -147,6 +150,9 @@ impl GrantedRun<'_> {
             Ok(status) => {
                 // Until the lock is free, a script's next `run --job` would be refused.
                 let _ = timeout(REPORT_TIMEOUT, self.wait_for(|_| false)).await;
+                if status.left_processes {
+                    render::warn(api::jobs::KILLED_PROCESSES);
+                }
                 run_console::exit_code(&status)
             }
             Err(failure) if detach || failure.exit == Exit::Failed => Err(self.unfinished_error(
@@ -167,8 +173,9 @@ impl GrantedRun<'_> {
     async fn find_on_host(&self) -> Result<Option<(Client, v1::RunStatus)>, Failure> {
         let mut hosts = Hosts::new(&self.client, &self.service).await?;
         let host = hosts.client(run_hosts::host_of(&self.id)?).await?;
-        let runs =
-            host.list_runs(v1::ListRunsRequest { service: self.service.to_string() }).await?;
+        let request =
+            v1::ListRunsRequest { service: self.service.to_string(), with_not_started: false };
+        let runs = host.list_runs(request).await?;
         Ok(runs.into_iter().find(|it| it.run == self.id).map(|status| (host, status)))
     }
 

@@ -102,7 +102,7 @@ impl Jobs {
         if let Mutation::Job {
             service,
             job,
-            step: JobStep::Skip { due: time } | JobStep::Reschedule { now: time, .. },
+            step: JobStep::Skip { due: time, .. } | JobStep::Reschedule { now: time, .. },
         } = applied.mutation
             && *applied.reply == Reply::Done
         {

@@ -8,8 +8,8 @@ use crate::{
     HostId,
     definition::NewKey,
     fleet::{
-        ChannelReading, EventKind, Fleet, Lock, Mutation, Refusal, Rejection, Reply, Report,
-        Request, ResolvedContent, context::EventWriter, since, supported_level,
+        ChannelReading, EventKind, Fleet, JobReport, JobStep, Lock, Mutation, Refusal, Rejection,
+        Reply, Report, Request, ResolvedContent, context::EventWriter, since, supported_level,
     },
 };
 
@@ -124,6 +124,11 @@ impl Mutation {
             Self::Request { request: Request::SetFirstPolicy { .. }, .. } => {
                 Some(("first policies", since::FIRST_POLICIES))
             }
+            Self::Job { step: JobStep::Skip { count: 1.., .. }, .. }
+            | Self::Report {
+                report: Report::Job(JobReport::Ended { left_processes: true, .. }),
+                ..
+            } => Some(("records of a job's lost work", since::LOST_JOB_WORK)),
             Self::Job { .. }
             | Self::Request {
                 request: Request::RunJob { .. } | Request::BreakGrant { lock: Lock::Job(_), .. },

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use super::{Job, JobEnd, JobReport, JobResult, JobRun, JobStep, JobTrigger, JobWait};
 use crate::{
     Fence, HostId, JobName,
-    fleet::{EventKind, Operator, Refusal, Reply, context::ServiceContext},
+    fleet::{EventKind, Operator, Refusal, Reply, context::ServiceContext, since},
     time::WallTime,
 };
 
@@ -72,12 +72,13 @@ impl ServiceContext<'_> {
             {
                 self.job_mut(job).abandon("its host or the service changed before the start");
             }
-            JobStep::Skip { due }
+            JobStep::Skip { due, count }
                 if self.service.jobs().get(job).is_some_and(|it| *due > it.handled_until) =>
             {
                 let record = self.job_mut(job);
                 record.handled_until = *due;
                 record.last_skipped = Some(*due);
+                record.skipped = record.skipped.saturating_add(*count);
             }
             JobStep::Forget if lock.is_none() && self.view().job_definition(job).is_none() => {
                 self.service.jobs.records.remove(job);
@@ -98,6 +99,10 @@ impl ServiceContext<'_> {
         host: Option<&HostId>,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
+        if host.is_none() && self.view().level >= since::STAYING_JOBS {
+            self.view().check_last_job_host(job)?;
+        }
+
         let host =
             self.view().choose_job_host(job, |it| host.is_none_or(|host| host == it))?.clone();
         let name = by.caller.as_ref().map_or(&by.name, |caller| &caller.name).clone();
@@ -146,9 +151,13 @@ impl ServiceContext<'_> {
                 self.view().check_job_start(&run)?;
                 self.record_start(run);
             }
-            JobReport::Ended { job, fence, end, duration } => {
+            JobReport::Ended { job, fence, end, duration, left_processes } => {
                 self.granted_run(job, host, *fence)?;
-                self.job_mut(job).finish(end.clone(), *duration);
+                let record = self.job_mut(job);
+                record.finish(end.clone(), *duration);
+                if *left_processes {
+                    record.last_killed = record.last.as_ref().map(|last| last.ended);
+                }
             }
             JobReport::Running(runs) => self.restore_job_locks(host, runs)?,
         }

@@ -39,8 +39,14 @@ pub struct Job {
     pub last: Option<JobResult>,
     /// The end of the last successful run.
     pub last_success: Option<WallTime>,
-    /// The last due time that was skipped because the job was still running.
+    /// The last due time that was skipped.
     pub last_skipped: Option<WallTime>,
+    /// The number of skipped due times, from fleet level 6 on.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub skipped: u64,
+    /// The end of the last run that left processes behind, from fleet level 6 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_killed: Option<WallTime>,
 }
 
 impl Job {
@@ -135,9 +141,12 @@ pub enum JobStep {
     Revoke {
         fence: Fence,
     },
-    /// Record that the job was still running at this due time.
+    /// Record that `count` due times will not run, of which `due` is the last.
     Skip {
         due: WallTime,
+        /// Zero below fleet level 6.
+        #[serde(default, skip_serializing_if = "crate::is_default")]
+        count: u64,
     },
     /// Delete the record of a job that is no longer defined.
     Forget,
@@ -148,15 +157,15 @@ pub enum JobStep {
 #[serde(rename_all = "snake_case")]
 pub enum JobReport {
     /// Asks to start a granted run. The host starts it only if this very report is accepted.
-    Start {
-        job: JobName,
-        fence: Fence,
-    },
+    Start { job: JobName, fence: Fence },
     Ended {
         job: JobName,
         fence: Fence,
         end: JobEnd,
         duration: Duration,
+        /// The command left processes behind, which were killed. False below fleet level 6.
+        #[serde(default, skip_serializing_if = "crate::is_default")]
+        left_processes: bool,
     },
     /// The runs in progress. A recovered cluster asks for them, because its log may lack their
     /// grants.

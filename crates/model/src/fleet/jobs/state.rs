@@ -64,13 +64,23 @@ impl Jobs {
         }
 
         for (name, newer) in &adopted.records {
-            let Job { schedule: _, handled_until, lock, last, last_success, last_skipped } =
-                Arc::make_mut(records.entry(name.clone()).or_default());
+            let Job {
+                schedule: _,
+                handled_until,
+                lock,
+                last,
+                last_success,
+                last_skipped,
+                skipped,
+                last_killed,
+            } = Arc::make_mut(records.entry(name.clone()).or_default());
             lock.clone_from(&newer.lock);
             *last = newer.last.clone().or(last.take());
             *handled_until = newer.handled_until.max(*handled_until);
             *last_success = newer.last_success.max(*last_success);
             *last_skipped = newer.last_skipped.max(*last_skipped);
+            *skipped = skipped.saturating_add(newer.skipped);
+            *last_killed = newer.last_killed.max(*last_killed);
         }
         if merge.is_newer && !merge.is_partial {
             links.clone_from(&adopted.links);

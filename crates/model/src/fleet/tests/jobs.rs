@@ -60,7 +60,7 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
         JobStep::Reschedule { schedule: Some(every(10)), now: minute(1) },
         JobStep::Grant { host: h(1), due: minute(1), now: minute(2) },
         JobStep::Revoke { fence },
-        JobStep::Skip { due: minute(1) },
+        JobStep::Skip { due: minute(1), count: 0 },
         JobStep::Forget,
     ];
     let reports = [
@@ -70,6 +70,7 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
             fence,
             end: JobEnd::TimedOut,
             duration: Duration::from_secs(1),
+            left_processes: false,
         },
         JobReport::Running(vec![run]),
     ];
@@ -172,8 +173,13 @@ fn start(fixture: &mut Fixture, run: &JobRun) -> Reply {
 
 fn succeed(fixture: &mut Fixture, run: &JobRun, minutes: u64) {
     let duration = Duration::from_secs(minutes * 60);
-    let ended =
-        JobReport::Ended { job: mail(), fence: run.fence, end: JobEnd::Succeeded, duration };
+    let ended = JobReport::Ended {
+        job: mail(),
+        fence: run.fence,
+        end: JobEnd::Succeeded,
+        duration,
+        left_processes: false,
+    };
     assert_eq!(report(fixture, &run.host, ended), Reply::Done);
 }
 
@@ -401,4 +407,67 @@ fn jobs_take_turns_on_a_full_host() {
     let ended = JobReport::Ended { job, fence, end: JobEnd::Succeeded, duration: Duration::ZERO };
     report(&mut fixture, &h(1), ended);
     assert!(tick(&mut fixture, 20).is_some());
+}
+
+#[test]
+fn every_skipped_time_is_counted_from_level_6() {
+    for (level, expected) in [(5, [0, 0]), (6, [3, 2503])] {
+        let (mut fixture, run) = running();
+        fixture.fleet.level = level;
+        succeed(&mut fixture, &run, 32);
+        assert_eq!(tick(&mut fixture, 42), None);
+        let after_long_run = fixture.service().jobs()[&mail()].skipped;
+
+        assert_eq!(tick(&mut fixture, 25_055).unwrap().trigger, JobTrigger::Due(minute(25_050)));
+        let after_outage = fixture.service().jobs()[&mail()].skipped;
+        assert_eq!([after_long_run, after_outage], expected);
+    }
+}
+
+#[test]
+fn killed_processes_are_recorded_from_level_6() {
+    for (level, expected) in [(5, None), (6, Some(minute(10)))] {
+        let (mut fixture, run) = running();
+        fixture.fleet.level = level;
+        let ended = JobReport::Ended {
+            job: mail(),
+            fence: run.fence,
+            end: JobEnd::Succeeded,
+            duration: Duration::ZERO,
+            left_processes: true,
+        };
+        report(&mut fixture, &run.host, ended);
+        assert_eq!(fixture.service().jobs()[&mail()].last_killed, expected);
+    }
+}
+
+/// The job last ran on h1, which is now being updated.
+fn updating() -> Fixture {
+    let (mut fixture, run) = running();
+    succeed(&mut fixture, &run, 1);
+    stage(&mut fixture, with_job("c", 10), false);
+    fixture.start_wave(&[1]);
+    fixture.grant(1).unwrap();
+    fixture.report_staged("b");
+    fixture
+}
+
+#[test]
+fn job_waits_for_an_updating_host_unless_it_is_silent() {
+    let mut fixture = updating();
+    assert_eq!(tick(&mut fixture, 20), None);
+    assert_eq!(wait_reason(&fixture, 20), Some(JobWait::HostUpdating(h(1))));
+    fixture.mark_silent(1);
+    assert_eq!(tick(&mut fixture, 21).unwrap().host, h(2));
+}
+
+#[test]
+fn manual_run_leaves_an_updating_host_only_if_asked() {
+    assert_eq!(updating().submit(run_now()), Reply::Refused(JobWait::HostUpdating(h(1)).into()));
+    for (level, host) in [(5, None), (6, Some(h(2)))] {
+        let mut fixture = updating();
+        fixture.fleet.level = level;
+        let reply = fixture.submit(Request::RunJob { job: mail(), host });
+        assert!(matches!(reply, Reply::JobGranted { .. }), "{reply:?}");
+    }
 }

@@ -83,6 +83,7 @@ impl Sandbox<'_> {
                     job: run.job.clone(),
                     fence: run.fence,
                     end: JobEnd::Succeeded,
+                    left_processes: false,
                     duration: Duration::ZERO,
                 });
                 let mutation =

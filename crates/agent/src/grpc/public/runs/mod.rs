@@ -134,7 +134,11 @@ pub(super) async fn list(
     let runs = runs_of(dispatcher, &service)?.into_iter();
     // Hide job runs that have not started yet, because `run --job --detach` assumes that a listed
     // run has started.
-    let runs = runs.filter(|(run, status)| status.about.job.is_none() || run.has_started());
+    let runs = runs.filter(|(run, status)| {
+        status.about.job.is_none()
+            || run.has_started()
+            || (incoming.message.with_not_started && status.not_started.is_some())
+    });
     Ok(v1::ListRunsResponse {
         runs: runs.map(|(run, status)| session::describe(&run, &service, status)).collect(),
     })

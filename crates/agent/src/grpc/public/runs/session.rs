@@ -202,5 +202,7 @@ pub(super) fn describe(run: &Run, service: &ServiceName, status: RunStatus) -> v
         stopped: status.stopped || status.timed_out,
         job: job.map(|grant| grant.job.to_string()).unwrap_or_default(),
         timed_out: status.timed_out,
+        not_started: status.not_started.is_some(),
+        left_processes: status.left_processes,
     }
 }

@@ -90,7 +90,13 @@ impl World {
                 }
                 None => return Some(JobReport::Start { job, fence }),
             };
-        Some(JobReport::Ended { job, fence, end, duration: Duration::from_millis(elapsed_ms) })
+        Some(JobReport::Ended {
+            job,
+            fence,
+            end,
+            duration: Duration::from_millis(elapsed_ms),
+            left_processes: false,
+        })
     }
 
     pub(in crate::world) fn on_job_reply(
