@@ -2,6 +2,8 @@
 
 mod output;
 
+mod lost_work;
+
 use std::{
     fs,
     path::{Path, PathBuf},
