@@ -21,11 +21,12 @@ pub(super) fn defer_excess_grants(fleet: &Fleet, plan: &mut JobPlan) {
     let mut grants = Vec::new();
     for mutation in &plan.mutations {
         if let Mutation::Job { service, job, step: JobStep::Grant { host, .. } } = mutation {
-            let last_due = fleet.services[service].jobs().get(job).map(|it| it.handled_until);
-            grants.push((last_due, (service.clone(), job.clone()), host.clone(), mutation.clone()));
+            let record = fleet.services[service].jobs().get(job);
+            let last_run = record.and_then(|it| it.last.as_ref()).map(|last| last.began);
+            grants.push((last_run, (service.clone(), job.clone()), host.clone(), mutation.clone()));
         }
     }
-    grants.sort_by_key(|(last_due, ..)| *last_due);
+    grants.sort_by_key(|(last_run, ..)| *last_run);
 
     for (_, job, host, grant) in grants {
         let count = load.entry(host.clone()).or_insert(0);

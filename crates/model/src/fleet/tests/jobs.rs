@@ -404,7 +404,13 @@ fn jobs_take_turns_on_a_full_host() {
     let JobRun { job, fence, .. } =
         fixture.service().jobs().values().find_map(|it| it.lock.clone()).unwrap();
     report(&mut fixture, &h(1), JobReport::Start { job: job.clone(), fence });
-    let ended = JobReport::Ended { job, fence, end: JobEnd::Succeeded, duration: Duration::ZERO };
+    let ended = JobReport::Ended {
+        job,
+        fence,
+        end: JobEnd::Succeeded,
+        duration: Duration::ZERO,
+        left_processes: false,
+    };
     report(&mut fixture, &h(1), ended);
     assert!(tick(&mut fixture, 20).is_some());
 }
