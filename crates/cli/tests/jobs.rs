@@ -214,3 +214,34 @@ async fn refusals_suggest_a_next_step() {
         assert!(output.err.contains(expected) && output.err.contains("next:"), "{}", output.err);
     }
 }
+
+#[tokio::test]
+async fn mask_withholds_the_output_of_an_older_agent() {
+    for (line, code) in [("run --job mail", 0), ("runs logs h1.mail-1 worker", 5)] {
+        let agent =
+            agent_running_job(StreamStep::KeepOpen, finished(RUN, JobOutcome::Succeeded)).await;
+        let output = cli(&agent, &format!("{line} --mask")).await;
+        assert_eq!((output.code, output.out.as_str()), (Some(code), ""), "{}", output.err);
+        assert!(output.err.contains("too old to mask"), "{}", output.err);
+    }
+}
+
+#[tokio::test]
+async fn status_cuts_a_long_list_but_shows_failures() {
+    let mut status = finished(RUN, JobOutcome::Failed);
+    let quiet = |number| v1::JobStatus { job: format!("a{number}"), ..Default::default() };
+    status.services[1].jobs.splice(..0, (1..200).map(quiet));
+    status.services[1].jobs[..10].iter_mut().for_each(|job| job.last_skipped_ms = Some(0));
+    status.services[1].jobs[99].last =
+        Some(v1::JobResult { outcome: JobOutcome::Succeeded.into(), ..Default::default() });
+    status.services[1].jobs[99].last_killed_ms = Some(0);
+    let agent = agent_with_statuses(vec![status]).await;
+
+    let output = cli(&agent, "status").await;
+    assert_contains(
+        &output,
+        &["job mail: last run failed", "job a100: background", "190 more, 0 with a problem"],
+    );
+    assert!(!output.out.contains("job a199"), "{}", output.out);
+    assert_contains(&cli(&agent, "status --all").await, &["job a199"]);
+}
