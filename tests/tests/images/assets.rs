@@ -140,7 +140,7 @@ async fn publish_and_withdraw(kind: Kind) -> Result<()> {
 
     run("freeze --reason sale").await?;
     run(&push.replace(" --wait", "")).await?;
-    wait_for_output(&fixture, "status --json", r#""frozen""#).await?;
+    wait_for_output(&fixture, "status --output json", r#""frozen""#).await?;
     assert_eq!(status().await?, 404, "during the freeze");
     run("abort web").await?;
     run("thaw").await?;
@@ -148,9 +148,10 @@ async fn publish_and_withdraw(kind: Kind) -> Result<()> {
     assert_eq!(status().await?, 404, "after the abort");
 
     run(&push).await?;
-    let id = run("run web -- printenv DEPLOYINATOR_RELEASE").await?;
+    let variables = run("run web -- busybox env").await?;
+    let id = variables.lines().find_map(|it| it.strip_prefix("DEPLOYINATOR_RELEASE=")).unwrap();
     run("rollback --wait").await?;
-    run(&format!("quarantine add {} web --reason embargo", id.trim())).await?;
+    run(&format!("quarantine add {id} web --reason embargo")).await?;
     wait_for_output(&fixture, "status", "still offers assets").await?;
     assert_eq!(status().await?, 200, "under the running process");
     run("restart web --wait").await?;

@@ -26,6 +26,7 @@ fn first_wave_waits_for_assets() {
 #[test]
 fn wait_for_assets_has_a_deadline() {
     let mut fixture = waiting_push();
+    fixture.harness.sightings.time_holds(&fixture.harness.holds, fixture.harness.now);
     for _ in 0..31 {
         fixture.wait(1);
     }
