@@ -60,12 +60,24 @@ struct Release {
     assets: Option<&'static str>,
     /// The hosts that have run it.
     hosts: BTreeSet<usize>,
+    /// The releases that were quarantined before its push.
+    quarantined: Vec<String>,
 }
 
 /// Makes a host that has not started yet delete old releases as early as it can.
 fn keep_few_releases(agent: &Agent) -> Result<()> {
     let text = fs::read_to_string(&agent.config)?;
     Ok(fs::write(&agent.config, text.replace("[store]", "[store]\nkeep_releases = 2"))?)
+}
+
+/// Leaves out the job and the other application.
+fn web_pids(agent: &Agent) -> Vec<u32> {
+    let mut pids = service_pids(agent);
+    pids.retain(|pid| {
+        fs::read_link(format!("/proc/{pid}/exe"))
+            .is_ok_and(|program| program.to_string_lossy().contains("demo-service"))
+    });
+    pids
 }
 
 /// The fleet, and what its user expects of it.
@@ -78,6 +90,9 @@ struct User {
     previous: Option<Release>,
     secrets: BTreeMap<&'static str, String>,
     uploads: Uploads,
+    quarantined: Vec<String>,
+    /// The files that each process of `web` could serve at the last check, by pid and root.
+    offered: BTreeMap<(u32, PathBuf), BTreeSet<PathBuf>>,
     blog: Blog,
     job: Option<Job>,
     /// The host of the job's last run, unless it has been out of service since.
@@ -108,6 +123,8 @@ impl User {
             previous: None,
             secrets: BTreeMap::new(),
             uploads: Uploads::default(),
+            quarantined: Vec::new(),
+            offered: BTreeMap::new(),
             blog: Blog::default(),
             job: None,
             job_host: None,
@@ -225,6 +242,7 @@ impl User {
             }
         }
         new.assets = self.rng.pick(&assets::KEYS);
+        new.quarantined = self.quarantined.clone();
 
         let Release { name, persistent, writable, .. } = &new;
         let prelude = format!(
@@ -253,7 +271,9 @@ impl User {
                 self.release.persistent.contains(&folder) && !persistent.contains(&folder);
             ensure!(is_warned || !is_dropped, "no warning for {folder}: {output}");
         }
-        if !is_broken {
+        if is_broken {
+            self.quarantined.push(new.name);
+        } else {
             self.previous = Some(std::mem::replace(&mut self.release, new));
         }
         Ok(())
@@ -373,6 +393,7 @@ impl User {
                 self.uploads.write_writable(self.folder(host, name), &root)?;
             }
         }
+        self.check_isolation()?;
         self.uploads.check()
     }
 
@@ -398,14 +419,7 @@ impl User {
         let agent = &self.fixture.fleet.agents[host];
         let response = query_release(agent.address.ip()).await?;
         let mut root = None;
-        for pid in service_pids(agent) {
-            // Skip the job and the other application.
-            if !fs::read_link(format!("/proc/{pid}/exe"))
-                .is_ok_and(|program| program.to_string_lossy().contains("demo-service"))
-            {
-                continue;
-            }
-
+        for pid in web_pids(agent) {
             let directory = root.insert(fs::read_link(format!("/proc/{pid}/cwd"))?);
             ensure!(
                 fs::read_to_string(directory.join("NAME"))?.trim() == self.release.name,

@@ -1,9 +1,9 @@
 //! A second application on the first host. Its two services share a folder, and come and go.
 
-use std::{collections::BTreeSet, fs};
+use std::{collections::BTreeSet, fs, os::unix::process::CommandExt as _, process::Command};
 
 use anyhow::{Result, ensure};
-use rustix::process::Signal;
+use rustix::process::{Signal, geteuid};
 use tests::poll_until;
 
 use super::User;
@@ -13,6 +13,8 @@ const SERVICES: [(&str, &str); 2] = [("blog", "drafts"), ("mailer", "outbox")];
 const SHARED: &str = "photos";
 /// Precedes the services in the host's configuration.
 const HEADING: &str = "\n# The blog\n";
+/// The account of a third application, which is only declared. It needs root.
+const WIKI_UID: u32 = 61002;
 
 #[derive(Default)]
 pub(super) struct Blog {
@@ -95,12 +97,33 @@ impl User {
         Ok(())
     }
 
+    /// Checks that the blog's data is closed to another application, also after a removal.
+    pub(super) fn check_isolation(&self) -> Result<()> {
+        if !geteuid().is_root() {
+            return Ok(());
+        }
+        for service in &self.blog.with_data {
+            let folder = self.fixture.fleet.agents[0].state.join("data").join(service);
+            let list_as = |uid| Command::new("ls").arg(&folder).uid(uid).gid(uid).output();
+            ensure!(!list_as(WIKI_UID)?.status.success(), "{} is open", folder.display());
+            ensure!(
+                list_as(WIKI_UID + 1)?.status.success(),
+                "{} is closed to an account that runs no service",
+                folder.display()
+            );
+        }
+        Ok(())
+    }
+
     /// Updates the host's configuration, and waits until the fleet knows.
     async fn declare_blog(&self) -> Result<()> {
         let file = &self.fixture.fleet.agents[0].config;
         let mut text = fs::read_to_string(file)?;
         text.truncate(text.find(HEADING).unwrap_or(text.len()));
         text += HEADING;
+        if geteuid().is_root() {
+            text += &format!("[service.wiki]\nuser = '{WIKI_UID}'\ngroup = '{WIKI_UID}'\n");
+        }
         for service in &self.blog.declared {
             text += &format!("[service.{service}]\n");
         }

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use tests::poll_until;
+use tests::{poll_until, wait_for_output};
 
 use super::{Release, User};
 
@@ -22,7 +22,7 @@ pub(super) struct Job {
 pub(super) fn write(source: &Path, release: &Release, test_dir: &Path) -> Result<()> {
     let script = format!(
         r#"set -e
-        echo started
+        echo "started with $FORMAT and $KEY"
         until [ -e '{finish}' ]; do sleep 0.2; done
         for folder in {folders}; do
             echo "saved $folder $(realpath "$(mktemp $folder/reportXXXXXX)")"
@@ -44,7 +44,7 @@ impl User {
         let usual = self.job_host.replace(host);
         ensure!(usual.is_none_or(|usual| usual == host), "{run} has left the job's files behind");
 
-        tests::wait_for_output(&self.fixture, &format!("runs logs {run} web"), "started").await?;
+        wait_for_output(&self.fixture, &format!("runs logs {run} web"), "started").await?;
         self.job = Some(Job { run, host, release: self.release.clone() });
         Ok(())
     }
@@ -62,7 +62,7 @@ impl User {
         let Some(Job { run, host, release }) = self.job.take() else { return Ok(()) };
         let finish = self.fixture.dir().join(FINISH);
         fs::write(&finish, "")?;
-        let output = self.run_web(&format!("runs logs {run} --follow"), 0).await?;
+        let output = self.run_web(&format!("runs logs {run} --follow --mask"), 0).await?;
         fs::remove_file(finish)?;
 
         ensure!(
