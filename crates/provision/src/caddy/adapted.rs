@@ -57,7 +57,7 @@ impl Adapted {
         }
         if self.lacks_log(site) {
             warnings.push(format!(
-                "the directives of {service} replace or skip its access log, so `hosts requests` misses its requests. Remove that directive to get the log back"
+                "the directives of {service} replace or skip its access log, so `deployinator hosts requests` misses its requests. Remove that directive to get the log back"
             ));
         }
         warnings

@@ -11,7 +11,7 @@ use crate::{
 };
 
 const HEADER: &str = "\
-# Files that `deployinator push` leaves out, in the syntax of .gitignore.
+# Files that a push leaves out, in the syntax of .gitignore.
 # To send one of them, add the line !PATH at the end.
 .git
 /auth.json
