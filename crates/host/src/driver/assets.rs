@@ -125,6 +125,10 @@ impl World {
             let withheld = assigned.withheld_assets.get(service).cloned().unwrap_or_default();
             let usage = Usage { in_use, withheld, now: SystemTime::now() };
             let usage = assigned.services.contains_key(service).then_some(usage);
+            if usage.is_none() {
+                // Only the fleet knows whether unsaved assets are public.
+                releases.clear();
+            }
             let world = self.clone();
             let shared = spawn_blocking(move || {
                 let _guard = guard;

@@ -338,7 +338,8 @@ fn without_version(name: &OsStr) -> Vec<&str> {
     let mut words: Vec<&str> = name.to_str().unwrap_or_default().split('-').collect();
     let mut has_version = false;
     words.retain(|word| {
-        let major = word.trim_start_matches('v').split('.').next().unwrap_or_default();
+        // A plain number, as in `sites/2`, may name another folder.
+        let (major, _) = word.trim_start_matches('v').split_once('.').unwrap_or_default();
         has_version |= major.parse::<u64>().is_ok();
         !has_version || !word.contains(|it: char| it.is_ascii_digit())
     });

@@ -162,6 +162,7 @@ fn file_keeps_its_path_except_for_the_version() {
         ("dist/server", "a.js", "dist/client", None),
         ("lib/shop-1.2.0/static", "a.js", "lib/shop-1.10.0-rc.1/static", Some("a.js")),
         ("lib/admin-1.2.0/static", "a.js", "lib/shop-1.2.0/static", None),
+        ("sites/1", "a.js", "sites/2", None),
         ("shop-1.2-server", "a.js", "shop-1.2-client", None),
     ] {
         assert_eq!(

@@ -25,6 +25,7 @@ impl Fleet {
         for (rollout, target) in targets() {
             let may_begin = rollout.phase == RolloutPhase::Rolling
                 && rollout.paused.is_none()
+                && !self.view(name, service).is_held_at_start(rollout)
                 && self.view(name, service).check_gates(rollout, Advance::Turn).is_ok();
             if may_begin || !rollout.has_changed_no_host() {
                 withheld.remove(&target.id);
