@@ -6,7 +6,7 @@ use api::Exit;
 
 use super::project::Artifact;
 use crate::{
-    commands::shared::folder::{Folder, IGNORE_FILE, join_paths, secrets},
+    commands::shared::folder::{Folder, IGNORE_FILE, MAX_LISTED_CREDENTIALS, list_paths, secrets},
     failure::Failure,
 };
 
@@ -16,7 +16,6 @@ const HEADER: &str = "\
 .git
 /auth.json
 ";
-const FOOTER: &str = "# A folder of this name is a Python environment.\n!.env/\n";
 const RAILS_KEYS: [&str; 2] = ["config/credentials/production.key", "config/master.key"];
 
 /// Writes the file unless there is one, and returns notes on what a push leaves out and sends.
@@ -34,7 +33,7 @@ pub(super) fn write(root: &Path, artifact: &Artifact) -> Result<Vec<String>, Fai
     let mut excluded = folder.excluded();
     // The list may be cut short, and dependencies' files matter least.
     excluded.sort_by_key(|path| path.components().count());
-    let Some(paths) = join_paths(excluded.iter().map(AsRef::as_ref)) else {
+    let Some(paths) = list_paths(excluded.iter().map(AsRef::as_ref), MAX_LISTED_CREDENTIALS) else {
         return Ok(vec![format!("wrote {IGNORE_FILE}, for .git and files with credentials")]);
     };
     let mut notes = vec![format!("wrote {IGNORE_FILE}, which leaves out {paths}")];
@@ -46,7 +45,7 @@ pub(super) fn write(root: &Path, artifact: &Artifact) -> Result<Vec<String>, Fai
     if excluded.iter().any(|path| secrets::is_environment_file(path)) {
         let file = [".env.production", ".env"].into_iter().find(is_excluded).unwrap_or("FILE");
         notes.push(format!(
-            "if the hosts need those variables: `deployinator secrets import {file}`"
+            "to give the hosts such variables, once they have production's values: `deployinator secrets import {file}`"
         ));
     }
     if let Some(key) = RAILS_KEYS.into_iter().find(is_excluded) {
@@ -75,7 +74,12 @@ fn render(folder: &Folder) -> String {
             rules.push(format!("/{name}"));
         }
     }
-    format!("{HEADER}{}\n{FOOTER}", rules.join("\n"))
+
+    // A Python environment is sometimes named `.env`.
+    for (path, _) in folder.files().filter(|(path, _)| path.ends_with(".env/pyvenv.cfg")) {
+        rules.extend(path.parent().map(|parent| format!("!/{}/", parent.display())));
+    }
+    format!("{HEADER}{}\n", rules.join("\n"))
 }
 
 #[cfg(test)]
@@ -88,7 +92,7 @@ mod tests {
             ".deployinatorignore",
             ".env.example",
             ".gitignore",
-            "api/.env/bin/python",
+            "api/.env/pyvenv.cfg",
             "api/composer.json",
             "dist/app.js",
             "locales/auth.json",
@@ -101,6 +105,7 @@ mod tests {
             ".next/standalone/.env",
             "api/.npmrc",
             "api/auth.json",
+            "config/.env/production",
             "config/master.key",
             "infra/terraform.tfstate",
         ];

@@ -89,5 +89,8 @@ pub(crate) fn ask(question: &str) -> bool {
         false => File::open(TERMINAL)
             .and_then(|terminal| BufReader::new(terminal).read_line(&mut answer)),
     };
+    if !answer.ends_with('\n') {
+        let _ = writeln!(err);
+    }
     read.is_ok() && answer.trim().eq_ignore_ascii_case("yes")
 }

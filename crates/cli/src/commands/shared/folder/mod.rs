@@ -28,6 +28,8 @@ const ESSENTIAL: [&str; 5] =
     ["bin/serve", "bin/apply", "bin/migrate", "bin/contract", manifest::FILE];
 /// Maximum number of paths in a warning.
 const MAX_LISTED: usize = 8;
+/// The user has to decide on each of these.
+pub(crate) const MAX_LISTED_CREDENTIALS: usize = 50;
 
 /// A directory's entries, by their relative paths.
 type Entries = BTreeMap<PathBuf, Metadata>;
@@ -177,7 +179,7 @@ impl Folder {
     }
 
     fn secrets(&self) -> Option<String> {
-        let paths = join_paths(self.credentials())?;
+        let paths = list_paths(self.credentials(), MAX_LISTED_CREDENTIALS)?;
         let advice = match self.supports_exclusions {
             true => format!(
                 "To leave one out, add its path to {}, or pass --exclude with that path. To keep it without this warning, add !PATH",
@@ -271,10 +273,17 @@ fn walk(root: &Path, exclusions: &Exclusions) -> Entries {
 
 /// Joins the first few paths. `None` if there are none.
 pub(crate) fn join_paths<'p>(paths: impl IntoIterator<Item = &'p Path>) -> Option<String> {
+    list_paths(paths, MAX_LISTED)
+}
+
+pub(crate) fn list_paths<'p>(
+    paths: impl IntoIterator<Item = &'p Path>,
+    limit: usize,
+) -> Option<String> {
     // A file's name must not forge a line of output.
     let name = |path: &Path| model::output::sanitize(&path.to_string_lossy()).to_string();
     let names: Vec<String> = paths.into_iter().map(name).collect();
-    (!names.is_empty()).then(|| render::join_truncated(&names, MAX_LISTED))
+    (!names.is_empty()).then(|| render::join_truncated(&names, limit))
 }
 
 /// Reads the start of a file as text.

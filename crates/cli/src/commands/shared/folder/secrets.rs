@@ -5,7 +5,7 @@ use std::{fs::Metadata, path::Path};
 use super::head;
 
 /// The usual files with credentials, as the last parts of their paths.
-pub(crate) const USUAL_FILES: [&str; 24] = [
+pub(crate) const USUAL_FILES: [&str; 26] = [
     ".env",
     ".env.local",
     ".env.development",
@@ -22,6 +22,8 @@ pub(crate) const USUAL_FILES: [&str; 24] = [
     ".kamal/secrets-common",
     ".netrc",
     ".npmrc",
+    ".my.cnf",
+    ".pgpass",
     ".pypirc",
     "config/master.key",
     "config/credentials/production.key",
