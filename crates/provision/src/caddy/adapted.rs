@@ -1,6 +1,6 @@
 //! Finds what users' directives take from a site, in Caddy's JSON form of its files.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Site, access_log};
 use crate::Report;
@@ -87,7 +87,9 @@ fn unconditional_handlers(route: &Value) -> Vec<&Value> {
         // Only the first matching route of a group runs, as with `handle`.
         let mut groups = Vec::new();
         for inner in items(&handler["routes"]) {
-            if inner["match"].is_null() && !groups.contains(&inner["group"].as_str()) {
+            let matches_all =
+                inner["match"].is_null() || inner["match"] == json!([{ "path": ["/*"] }]);
+            if matches_all && !groups.contains(&inner["group"].as_str()) {
                 handlers.extend(unconditional_handlers(inner));
             }
             groups.extend(inner["group"].as_str().map(Some));
