@@ -151,7 +151,8 @@ async fn publish_and_withdraw(kind: Kind) -> Result<()> {
     let variables = run("run web -- busybox env").await?;
     let id = variables.lines().find_map(|it| it.strip_prefix("DEPLOYINATOR_RELEASE=")).unwrap();
     run("rollback --wait").await?;
-    run(&format!("quarantine add {id} web --reason embargo")).await?;
+    let output = run(&format!("quarantine add {id} web --reason embargo")).await?;
+    assert!(output.contains("may still offer its assets"), "{output}");
     wait_for_output(&fixture, "status", "still offers assets").await?;
     assert_eq!(status().await?, 200, "under the running process");
     run("restart web --wait").await?;
@@ -168,6 +169,35 @@ async fn folder_assets_obey_freeze_and_quarantine() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn container_assets_obey_freeze_and_quarantine() -> Result<()> {
     publish_and_withdraw(Kind::Container).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quarantining_rollback_withdraws_assets() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    for name in ["one", "two"] {
+        run_ok(&fixture, &[0], &push_command(&fixture, Kind::Folder, name, ASSETS)?).await?;
+    }
+    run_ok(&fixture, &[0], "rollback --quarantine --reason embargo --wait").await?;
+    assert_eq!(get(&fixture, 0, "/assets/js/two.js").await?.0, 404);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn advised_push_withdraws_assets() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    let run = async |command: &str| run_ok(&fixture, &[0], command).await;
+    let push = async |name: &str| run(&push_command(&fixture, Kind::Folder, name, ASSETS)?).await;
+    push("one").await?;
+    let variables = run("run web -- busybox env").await?;
+    let id = variables.lines().find_map(|it| it.strip_prefix("DEPLOYINATOR_RELEASE=")).unwrap();
+    push("two").await?;
+    run(&format!("quarantine add {id} web --reason embargo")).await?;
+    wait_for_output(&fixture, "status", "push a new release without them").await?;
+
+    push("three").await?;
+    assert_eq!(get(&fixture, 0, "/assets/js/one.js").await?.0, 404);
+    let is_cleared = async || run("status").await.ok().filter(|it| !it.contains("still offers"));
+    poll_until("the notice is gone", is_cleared).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 
 use api::{
     Operation,
-    v1::{AddQuarantineRequest, ReleaseQuarantineRequest, ServiceStatus},
+    v1::{AddQuarantineRequest, Release, ReleaseQuarantineRequest, ServiceStatus},
 };
 use model::{Revision, ServiceName, fleet::Operator};
 
@@ -70,7 +70,8 @@ async fn add(
         &action,
         &hint,
     )?;
-    let release = lookup::only(&found, &args.release, &action)?.id.clone();
+    let found = lookup::only(&found, &args.release, &action)?;
+    let release = found.id.clone();
     let revision = request(context, &service, &release, operator(args.by.clone())).await?;
     let mut done = Done::for_service("quarantine add", service.clone(), revision)
         .line(format!("{release} of {service} is quarantined: no push, rollback or new host uses it"))
@@ -88,8 +89,19 @@ async fn add(
             join_truncated(&running, HOSTS_SHOWN)
         ));
     }
+    if has_assets(found, &service) {
+        done = done.line(
+            "running servers may still offer its assets: `deployinator status` names their hosts",
+        );
+    }
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)
+}
+
+fn has_assets(release: &Release, service: &ServiceName) -> bool {
+    let Some(definition) = &release.definition else { return false };
+    let mut own = definition.services.iter().filter(|it| it.service == service.as_str());
+    own.any(|it| it.settings.iter().any(|setting| setting.key == "assets"))
 }
 
 pub(super) async fn request(

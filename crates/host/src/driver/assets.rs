@@ -44,14 +44,14 @@ impl World {
         }
     }
 
-    /// Names a release whose assets were withdrawn while the service runs.
+    /// Names a release whose assets were withdrawn while the service runs. It advises no restart,
+    /// because one that keeps the service up also keeps the files.
     pub fn assets_notice(&self) -> Option<String> {
         let service = self.definitions.service.as_ref()?;
         let (front, _) = self.definitions.front()?;
         let release = self.definitions.shared_assets.borrow().lingering.get(&front.id)?.clone();
         Some(format!(
-            "still offers assets of {release} in {service}. To withdraw them, push another release, or run `deployinator restart {service}`. \
-             If the service restarts blue-green or in batches, drain and admit the host instead"
+            "still offers assets of {release} in {service}. To withdraw them, push a new release without them. Changing any file makes a release new"
         ))
     }
 

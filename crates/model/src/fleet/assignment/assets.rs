@@ -35,6 +35,12 @@ impl Fleet {
         }
         withheld.retain(|id| service.completed().iter().all(|release| release.id != *id));
         withheld.extend(service.quarantine().keys().cloned());
+
+        // A rollback quarantines only when it completes, after the old release has started.
+        let mut open = [service.active(), service.next()].into_iter().flatten();
+        if open.any(|rollout| rollout.quarantines.is_some()) {
+            withheld.extend(service.last_completed().map(|release| release.id.clone()));
+        }
         Some(withheld)
     }
 }

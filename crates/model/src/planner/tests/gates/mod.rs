@@ -2,6 +2,7 @@
 
 mod alarms;
 mod approvals;
+mod assets;
 mod policies;
 mod rechecks;
 mod rollbacks;
