@@ -11,7 +11,7 @@
 //!   the agent.
 //!
 //! With [`Container::scratch`], the program is process 1 of the inner namespace, as with Docker.
-//! Otherwise a reaper is.
+//! Otherwise, and for most jobs, a reaper is.
 //!
 //! The program's environment variables are passed to init with a prefix on their names, and to runc
 //! only in its JSON configuration. So `LD_PRELOAD` and the like cannot affect those two processes,

@@ -109,13 +109,29 @@ async fn job_runs_in_image_behind_entry_point() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn job_reports_killed_processes_without_the_key() -> Result<()> {
+async fn job_reports_killed_processes() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    for key in ["", "container = {}"] {
+        let manifest = format!(
+            "{HEADLESS}{key}\n[job.tidy]\nschedule = '0 0 29 2 *'\ncommand = ['sh', '-c', 'true']\n\
+             [job.report]\nschedule = '0 0 29 2 *'\ncommand = ['sh', '-c', 'sleep 600 &']\n"
+        );
+        deploy(&fixture, "one", &manifest, &json!({ "Cmd": ["sleep", "1000"] })).await?;
+        assert!(!run_ok(&fixture, &[0], "run --job tidy").await?.contains("killed"));
+        expect_exit(&fixture, &[], 0, "run --job report", (0, "were killed")).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_stays_process_1_with_s6_overlay() -> Result<()> {
     let fixture = start(TestFleet::headless(1, "")?, "").await?;
     let manifest = format!(
-        "{HEADLESS}[job.tidy]\nschedule = '0 0 29 2 *'\ncommand = ['sh', '-c', 'true']\n\
-         [job.report]\nschedule = '0 0 29 2 *'\ncommand = ['sh', '-c', 'sleep 600 &']\n"
+        "{HEADLESS}container = {{}}\n[job.report]\nschedule = '0 0 29 2 *'\n\
+         command = ['sh', '-c', 'echo pid=$$.']\n"
     );
-    deploy(&fixture, "one", &manifest, &json!({ "Cmd": ["sleep", "1000"] })).await?;
-    assert!(!run_ok(&fixture, &[0], "run --job tidy").await?.contains("killed"));
-    expect_exit(&fixture, &[], 0, "run --job report", (0, "were killed")).await.map(drop)
+    let mut image = image("one", &manifest, &json!({ "Cmd": ["sleep", "1000"] }));
+    image.layers.push(Layer::default().folder("etc/s6-overlay", 0o755).finish());
+    run_ok(&fixture, &[0], &format!("push {} --wait", save(&fixture, &image)?)).await?;
+    expect_exit(&fixture, &[], 0, "run --job report", (0, "pid=1.")).await.map(drop)
 }

@@ -376,7 +376,9 @@ async fn new_user_waits_for_a_running_job() -> Result<()> {
 
     let command = push_command(&fixture, &manifest, "2000")?;
     let finish_job = async {
-        wait_for_output(&fixture, "status", "while the job report runs").await?;
+        wait_for_output(&fixture, "status", "the job report of web is running").await?;
+        // Now that the image is unpacked, admission knows its user.
+        run_ok(&fixture, &[0], &command.replace("--wait", "--dry-run")).await?;
         run_in_image(&fixture, "touch storage/finish").await
     };
     tokio::try_join!(run_ok(&fixture, &[0], &command), finish_job)?;

@@ -318,11 +318,32 @@ fn folder_obstacle(
                 path.display()
             )
         });
-        folders
-            .obstacle(definition)
-            .or(takeover_problem)
-            .or_else(|| folders.job_obstacle(&release.id, definition))
+        folders.obstacle(definition).or(takeover_problem)
     };
+    check_folders(settings, (name, host), release, check)
+}
+
+/// Why a change to the release must wait for a running job.
+pub(crate) fn job_obstacle(
+    settings: &Settings,
+    name: &ServiceName,
+    release: &Release,
+) -> Option<String> {
+    let host = settings.services.get(name)?;
+    let definition = Definition::of(release, name, &host.host_keys).ok()?;
+    definition.persistent.first()?;
+    check_folders(settings, (name, host), release, |folders| {
+        folders.job_obstacle(&release.id, &definition)
+    })
+}
+
+/// Checks the service's folders for the release's user.
+fn check_folders(
+    settings: &Settings,
+    (name, host): (&ServiceName, &Service),
+    release: &Release,
+    check: impl Fn(&Folders<'_>) -> Option<String>,
+) -> Option<String> {
     let resolver = Resolver::new(settings, name, host);
     // An image's user is known only once it is unpacked.
     if let Runtime::Container(image) = resolver.runtime(release, &resolver.staged(release)).ok()? {

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use config::Settings;
-use model::{Release, ReleaseId, ServiceName};
+use model::{Release, ReleaseId, ServiceName, planner::job_folders};
 
 use super::{check_defined, executable::ExecContext};
 use crate::{resolved::Resolver, runs, sharing::obstacles::release_using, store::HostStore};
@@ -48,13 +48,11 @@ pub(crate) fn folder_obstacle(state: &Path, release: &ReleaseId, folder: &Path) 
     let mut services = fs::read_dir(state.join("services")).ok()?.flatten();
     services.find_map(|entry| {
         let service: ServiceName = entry.file_name().to_str()?.parse().ok()?;
-        let (run, grant) = runs::jobs::running(state, &service).ok()?.into_iter().find(|(_, grant)| {
-            grant.release.id != *release && release_using(state, &service, &grant.release, folder).is_some()
-        })?;
-        Some(format!(
-            "the release has another user, who cannot get the persistent folder {} while the job {} runs; \
-             wait for it, or stop it: `deployinator runs stop {} --service {service}`",
-            folder.display(), grant.job, run.id()
-        ))
+        let (_, grant) =
+            runs::jobs::running(state, &service).ok()?.into_iter().find(|(_, grant)| {
+                grant.release.id != *release
+                    && release_using(state, &service, &grant.release, folder).is_some()
+            })?;
+        Some(job_folders::decline_reason(release, &grant.id()))
     })
 }

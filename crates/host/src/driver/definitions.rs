@@ -150,6 +150,15 @@ impl Definitions {
         )
     }
 
+    /// Why a change to the release must wait for a running job. Does blocking I/O.
+    pub(super) fn job_obstacle(&self, release: &Release) -> Option<String> {
+        checks::definition::job_obstacle(
+            &self.read_settings.as_ref()?(),
+            self.service.as_ref()?,
+            release,
+        )
+    }
+
     /// Why an exposed port keeps the image that is staged in `root` from starting, if so. Does
     /// blocking I/O.
     pub(super) fn exposed_port_obstacle(&self, release: &Release, root: &Path) -> Option<String> {

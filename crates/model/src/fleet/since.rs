@@ -116,8 +116,6 @@ pub const NEW_OWNERS: u32 = 6;
 pub const JOB_MOVES: u32 = 6;
 /// A job's skipped due times are counted, and its killed processes are recorded.
 pub const LOST_JOB_WORK: u32 = 6;
-/// A manual run does not move a job from a host that is being updated.
-pub const STAYING_JOBS: u32 = 6;
 /// Only a revocation makes a host without a grant delete its secrets.
 pub const REVOCATIONS: u32 = 6;
 /// An urgent rollback ignores `rollback_parallel`.

@@ -12,7 +12,7 @@ pub(super) type NamedService<'a> = (&'a ServiceName, &'a Service);
 pub(crate) struct View<'a> {
     pub(crate) name: &'a ServiceName,
     pub(crate) service: &'a Service,
-    pub(super) all: Vec<NamedService<'a>>,
+    pub(crate) all: Vec<NamedService<'a>>,
     pub(super) hosts: &'a BTreeMap<HostId, Arc<Host>>,
     pub(super) level: u32,
     pub(super) freeze: Option<&'a Freeze>,

@@ -161,7 +161,7 @@ impl JobPlanner<'_> {
     }
 
     fn choose_host<'v>(&self, view: &View<'v>, job: &JobName) -> Result<&'v HostId, JobWait> {
-        view.check_last_job_host(job)?;
+        self.check_folders(view, job)?;
         // A host that has not reported to a new leader yet is eligible too. If it is down, its
         // grant is revoked later.
         let host = view.choose_job_host(job, |host| !self.sightings.is_silent(host, self.now))?;

@@ -15,6 +15,7 @@ mod gates;
 mod handoff;
 pub mod hold;
 mod host_index;
+pub mod job_folders;
 mod job_limit;
 pub mod jobs;
 mod joiners;

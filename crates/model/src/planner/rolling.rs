@@ -302,6 +302,10 @@ impl<'a> ServicePlanner<'a> {
         {
             return false;
         }
+        if let Some(obstacle) = super::job_folders::obstacle(&self.view, rollout, host_service) {
+            self.hold(Some(rollout), HoldReason::Blocked { obstacle });
+            return false;
+        }
         if let Some(left) = self.sightings.retry_in(self.name, host, self.now) {
             let reason = host_service.abandoned_reason.clone().unwrap_or_default();
             self.hold_until(

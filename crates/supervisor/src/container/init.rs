@@ -7,6 +7,7 @@ use std::{
     fs::File,
     io::{self, Write as _},
     os::unix::process::ExitStatusExt as _,
+    path::Path,
     process::{Command, ExitCode, ExitStatus},
 };
 
@@ -70,7 +71,7 @@ fn as_init(argv: &[OsString]) -> io::Result<u8> {
     // Set the process name, which would otherwise be `exe`, from `/proc/self/exe`.
     let _ = rustix::thread::set_name(c"deployinatord-i");
     let mut report = take_report()?;
-    let started = Init::new().and_then(|init| Ok((init.start(argv)?, init)));
+    let started = Init::new(argv).and_then(|init| Ok((init.start(argv)?, init)));
     let (started, mut init) = started.inspect_err(|error| {
         // The keeper may have given up waiting.
         let _ = report.as_mut().map(|report| write!(report, "{error}"));
@@ -81,13 +82,22 @@ fn as_init(argv: &[OsString]) -> io::Result<u8> {
         Started::Ended(code) => return Ok(code),
     };
 
-    let is_job = env::var_os(format!("{VARIABLE_PREFIX}DEPLOYINATOR_JOB")).is_some();
-    if is_job && leftovers::outlast_grace(has_other_processes) {
+    if is_job() && leftovers::outlast_grace(has_other_processes) {
         // Complete the log first: the notice must be its last line.
         drop(init);
         let _ = io::stderr().write_all(leftovers::NOTICE.as_bytes());
     }
     Ok(code)
+}
+
+fn is_job() -> bool {
+    env::var_os(format!("{VARIABLE_PREFIX}DEPLOYINATOR_JOB")).is_some()
+}
+
+/// Whether the image has an init system such as s6-overlay, which works only as process 1.
+fn needs_process_1(spec: &Spec, argv: &[OsString]) -> bool {
+    argv.first().is_some_and(|program| Path::new(program).ends_with("init"))
+        || spec.container.root.join("etc/s6-overlay").exists()
 }
 
 /// Whether any process besides init and the reaper is left.
@@ -116,21 +126,20 @@ struct Init {
     spec: Spec,
     log: Option<LogPipe>,
     scratch: Option<Scratch>,
+    has_reaper: bool,
 }
 
 impl Init {
-    fn new() -> io::Result<Self> {
+    fn new(argv: &[OsString]) -> io::Result<Self> {
         let spec: Spec = serde_json::from_str(&env::var(SPEC_VARIABLE).map_err(io::Error::other)?)?;
         process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         mounts::isolate().map_err(context("create a mount namespace"))?;
         let log =
             LogPipe::open(&spec.container).map_err(context("create the pipe for its output"))?;
         let scratch = spec.container.scratch.as_deref().map(Scratch::create).transpose()?;
-        Ok(Self { spec, log, scratch })
-    }
-
-    fn has_reaper(&self) -> bool {
-        self.scratch.is_none()
+        // If a job were process 1, the kernel would kill its background processes unnoticed.
+        let has_reaper = scratch.is_none() || (is_job() && !needs_process_1(&spec, argv));
+        Ok(Self { spec, log, scratch, has_reaper })
     }
 
     /// Starts the program with runc. An error guarantees that the program has not run.
@@ -147,7 +156,7 @@ impl Init {
         let program = match self.spec.mode {
             Mode::Terminal => Some(Pid::from_raw(child.id().cast_signed())),
             Mode::Trial => return Runc::check(child.wait()?).map(|()| Started::Ended(0)),
-            Mode::Streams if self.has_reaper() => match child.wait() {
+            Mode::Streams if self.has_reaper => match child.wait() {
                 // An ordinary error of `runc exec` means that the program has not run. After a
                 // crash, that is unknown.
                 Ok(status) if status.code().is_some_and(|code| code != GO_CRASH) => {
@@ -178,12 +187,16 @@ impl Init {
             .collect();
         let argv: Vec<String> =
             argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-        let libraries = if self.has_reaper() { reaper::libraries()? } else { Vec::new() };
+        let libraries = if self.has_reaper { reaper::libraries()? } else { Vec::new() };
         let extra =
             libraries.iter().cloned().chain(bundle::redirect_notify(&mut variables)).collect();
         let mounts = bundle::create(&spec.container, self.scratch.as_ref(), extra)?;
-        if self.has_reaper() {
+        if self.has_reaper {
             reaper::start(runc, spec, &mounts, &libraries)?;
+        }
+        if self.has_reaper && self.scratch.is_some() {
+            // An entry point with tini would otherwise warn that it is not process 1.
+            variables.insert("TINI_SUBREAPER".into(), "1".into());
         }
         let program = configuration::program(spec, &argv, &variables);
         let as_process_1 = || configuration::container(&spec.container, &mounts, &program);
@@ -192,8 +205,8 @@ impl Init {
             // own.
             Mode::Trial => Runc { container: "deployinator-trial", ..*runc }
                 .create(&["create"], &as_process_1()),
-            Mode::Terminal if self.has_reaper() => runc.exec(&[], &program),
-            Mode::Streams if self.has_reaper() => runc.exec(&["--detach"], &program),
+            Mode::Terminal if self.has_reaper => runc.exec(&[], &program),
+            Mode::Streams if self.has_reaper => runc.exec(&["--detach"], &program),
             Mode::Terminal => runc.create(&["run"], &as_process_1()),
             Mode::Streams => runc.create(&["create"], &as_process_1()),
         }
@@ -225,7 +238,7 @@ impl Init {
         while let Ok(Some(received)) = signals.read_signal() {
             is_stopping |= received.ssi_signo == stop_signal as u32;
         }
-        if is_stopping && self.has_reaper() {
+        if is_stopping && self.has_reaper {
             if self.spec.forwards_signals {
                 let _ = kill(ALL_PROCESSES, stop_signal);
             }

@@ -1,6 +1,6 @@
 //! `run --job`: asks the fleet for a run of a job, and follows it.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use api::{
     Client, Exit,
@@ -32,6 +32,7 @@ use crate::{
 /// How long to wait for the fleet to record a result that the CLI has already received from the
 /// host.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Result<u8, Failure> {
     let service = find_service(context, job, args).await?;
@@ -41,8 +42,20 @@ pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Res
         job: job.to_string(),
         host: args.host.as_ref().map(ToString::to_string),
     };
-    let interrupted = scratch::interrupted();
-    let id = match context.client.run_job(request).await.map_err(Failure::from) {
+    let has_waited = args.host.is_none() && wait_for_update(&context.client, &service, job).await?;
+
+    let mut interrupted = pin!(scratch::interrupted());
+    let granted = loop {
+        match context.client.run_job(request.clone()).await.map_err(Failure::from) {
+            // A scheduled run has waited for the same update, and got the lock first.
+            Err(failure) if has_waited && failure.text.contains("the job is still running") => (),
+            result => break result,
+        }
+        if timeout(RETRY_INTERVAL, &mut interrupted).await.is_ok() {
+            return Err(Failure::new(Exit::Interrupted, "interrupted; no run was started", None));
+        }
+    };
+    let id = match granted {
         Err(failure) if failure.exit == Exit::Rejected && failure.next.is_none() => {
             return Err(explain_refusal(&context.client, &service, job, args, &failure.text).await);
         }
@@ -53,6 +66,43 @@ pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Res
         result = run.follow(context, args) => result,
         () = interrupted => Err(run.unfinished_error(Exit::Interrupted, "interrupted; the job keeps running")),
     }
+}
+
+/// Waits while the host with the job's files is being updated, because the fleet would grant the
+/// run on another host. Returns whether it had to wait.
+async fn wait_for_update(
+    client: &Client,
+    service: &ServiceName,
+    job: &JobName,
+) -> Result<bool, Failure> {
+    let mut has_waited = false;
+    let mut last_contact = Instant::now();
+    loop {
+        // The update may restart the agent that answers, or the leader.
+        let may_retry = has_waited && last_contact.elapsed() < OUTAGE_TIMEOUT;
+        match client.status(Some(service)).await {
+            Err(error) if may_retry && is_transient(&error) => (),
+            Ok(status) if may_retry && status.stale => (),
+            response => {
+                let status = response?;
+                let job = status.service(service.as_str()).and_then(|it| it.job(job.as_str()));
+                let Some(wait) = job.and_then(update_wait) else { return Ok(has_waited) };
+                if !has_waited {
+                    render::warn(&format!(
+                        "{wait}; waiting. --host moves the job now, but its files stay behind"
+                    ));
+                }
+                has_waited = true;
+                last_contact = Instant::now();
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn update_wait(job: &v1::JobStatus) -> Option<JobWait> {
+    let wait = JobWait::HostUpdating(job.last.as_ref()?.host.parse().ok()?);
+    (job.blocked_by() == wait.to_string()).then_some(wait)
 }
 
 /// Adds advice to a refusal. The refusal has no error code, so this matches its text, which is
@@ -82,9 +132,6 @@ async fn explain_refusal(
     let next = match lock.filter(|lock| lock.started) {
         Some(lock) => {
             format!("follow it: `deployinator runs logs {} --service {service} --follow`", lock.run)
-        }
-        None if text.ends_with("is being updated") => {
-            "run it again after the update, or move it with --host".to_owned()
         }
         None => format!("see what the job waits for: `deployinator status {service}`"),
     };
@@ -230,7 +277,7 @@ impl GrantedRun<'_> {
                 if let Some(result) =
                     self.result(&service).filter(|it| it.outcome() == JobOutcome::NotStarted)
                 {
-                    let next = "fix the cause and run it again, or choose another host with --host";
+                    let next = "fix the cause and run it again, or choose another host with --host; the job's files stay behind";
                     return Err(Failure::new(
                         Exit::Rejected,
                         format!("the job {} {result}", self.job),

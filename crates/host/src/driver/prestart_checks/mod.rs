@@ -105,7 +105,9 @@ impl World {
                             .then(|| world.definitions.exposed_port_obstacle(&release, &root))
                             .flatten()
                     })
-                    .or_else(|| world.space_obstacle(&release, is_new))?;
+                    .or_else(|| world.space_obstacle(&release, is_new))
+                    // Staging ignores this obstacle, so it must not hide another.
+                    .or_else(|| world.definitions.job_obstacle(&release))?;
                 Some((release.id, obstacle))
             };
             PrestartResult {

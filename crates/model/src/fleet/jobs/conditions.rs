@@ -6,8 +6,7 @@ use crate::{
     HostId, JobName, Release, ReleaseId, ServiceName,
     definition::{JobDefinition, Schedule},
     fleet::{
-        Availability, HostService, Obstacle, PhaseKind, Purpose, Refusal, RolloutKind,
-        RolloutPhase,
+        Availability, HostService, Obstacle, Refusal, RolloutKind, RolloutPhase,
         view::{NamedService, View},
     },
     time::WallTime,
@@ -45,9 +44,11 @@ pub enum JobWait {
     NoHost,
     #[error("the job stays with its files on {0}, which is being updated")]
     HostUpdating(HostId),
+    #[error("a release with another user is waiting for the persistent folders on {0}")]
+    NewUserFirst(HostId),
     #[error("{0} runs as many jobs as it can at once")]
     HostFull(HostId),
-    #[error("a schema change or downtime is waiting for running jobs")]
+    #[error("a rollout or a schema change is waiting for running jobs")]
     DatabaseFirst,
     #[error("most voters have not confirmed the leader's clock")]
     Clock,
@@ -152,21 +153,6 @@ impl<'a> View<'a> {
             && self.service.is_staged(host, host_service, release)
     }
 
-    /// Fails while the host of the last run is only being updated. Any other host would lack the
-    /// job's files.
-    pub(crate) fn check_last_job_host(&self, job: &JobName) -> Result<(), JobWait> {
-        let last = self.service.jobs().get(job).and_then(|record| record.last.as_ref());
-        let Some(last) = last else { return Ok(()) };
-        let mut hosts = self.members(self.name);
-        if !hosts.any(|(host, host_service)| *host == last.host && is_only_updating(host_service)) {
-            return Ok(());
-        }
-
-        // A reason that applies to all hosts says more.
-        self.check_job(job)?;
-        Err(JobWait::HostUpdating(last.host.clone()))
-    }
-
     /// Prefers the host of the last run, because persistent folders are per host.
     pub(crate) fn choose_job_host(
         &self,
@@ -207,7 +193,7 @@ impl<'a> View<'a> {
     }
 
     /// Fails if the service may be running a job that matches `blocks`.
-    pub(in crate::fleet) fn check_no_jobs(
+    pub(crate) fn check_no_jobs(
         &self,
         (name, service): NamedService<'_>,
         blocks: impl Fn(&JobRun) -> bool,
@@ -241,17 +227,4 @@ impl<'a> View<'a> {
         }
         self.check_no_jobs(entry, |_| true)
     }
-}
-
-/// Whether the host is changing, and is expected to run jobs again afterwards.
-fn is_only_updating(host_service: &HostService) -> bool {
-    let Some(change) = &host_service.change else { return false };
-    // A change of the system may include a reboot.
-    let is_lost =
-        host_service.availability == Availability::Unknown && change.purpose != Purpose::System;
-    !is_lost
-        && change.phase != PhaseKind::Stuck
-        && !host_service.declaration.declines_jobs
-        && host_service.excluded.is_none()
-        && host_service.parked.is_none()
 }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use super::{Job, JobEnd, JobReport, JobResult, JobRun, JobStep, JobTrigger, JobWait};
 use crate::{
     Fence, HostId, JobName,
-    fleet::{EventKind, Operator, Refusal, Reply, context::ServiceContext, since},
+    fleet::{EventKind, Operator, Refusal, Reply, context::ServiceContext},
     time::WallTime,
 };
 
@@ -99,10 +99,6 @@ impl ServiceContext<'_> {
         host: Option<&HostId>,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        if host.is_none() && self.view().level >= since::STAYING_JOBS {
-            self.view().check_last_job_host(job)?;
-        }
-
         let host =
             self.view().choose_job_host(job, |it| host.is_none_or(|host| host == it))?.clone();
         let name = by.caller.as_ref().map_or(&by.name, |caller| &caller.name).clone();

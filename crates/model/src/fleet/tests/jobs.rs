@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, time::Duration};
 use super::*;
 use crate::{
     JobName, Schema, Timestamp,
-    definition::{Definition, JobDefinition, Schedule},
+    definition::{Definition, JobDefinition, Schedule, ServiceDefinition},
     planner::{
-        Sightings,
+        Sightings, job_folders,
         jobs::{DueTimes, JobPlan, JobPlanner},
         plan,
     },
@@ -127,10 +127,20 @@ fn running() -> (Fixture, JobRun) {
 }
 
 fn plan_jobs(fixture: &Fixture, leader_clock: u64, voter_clock: u64) -> JobPlan {
-    let now = Timestamp(0);
-    let mut sightings = Sightings::new(Duration::from_secs(30), now);
+    plan_after_silence(fixture, leader_clock, voter_clock, Duration::ZERO)
+}
+
+/// Plans when h1 has not reported for `silence`.
+fn plan_after_silence(
+    fixture: &Fixture,
+    leader_clock: u64,
+    voter_clock: u64,
+    silence: Duration,
+) -> JobPlan {
+    let now = Timestamp(0) + silence;
+    let mut sightings = Sightings::new(Duration::from_secs(30), Timestamp(0));
     sightings.set_voters(h(1), [h(1), h(2)].into());
-    sightings.record_report(&h(1), now);
+    sightings.record_report(&h(1), Timestamp(0));
     sightings.record_report(&h(2), now);
     sightings.record_clock(&h(2), minute(voter_clock), now);
     let holds = plan(&fixture.fleet, &sightings, now).holds;
@@ -447,20 +457,38 @@ fn killed_processes_are_recorded_from_level_6() {
     }
 }
 
-/// The job last ran on h1, which is now being updated.
-fn updating() -> Fixture {
-    let (mut fixture, run) = running();
-    succeed(&mut fixture, &run, 1);
-    stage(&mut fixture, with_job("c", 10), false);
+/// The job runs on h1, which has just been granted the release c.
+fn granted_during_run(persistent: &str) -> (Fixture, JobRun) {
+    let mut release = with_job("b", 10);
+    let keys = [("persistent".into(), persistent.into())].into();
+    let service = ServiceDefinition { name: web(), line: 1, keys, soak: Duration::ZERO };
+    std::sync::Arc::make_mut(release.definition.as_mut().unwrap()).services.push(service);
+
+    let mut fixture = Fixture::at_newest_level(2);
+    stage(&mut fixture, release.clone(), false);
+    fixture.finish_rollout();
+    tick(&mut fixture, 5);
+    let run = tick(&mut fixture, 10).unwrap();
+    start(&mut fixture, &run);
+
+    stage(&mut fixture, Release { id: id("c"), ..release }, false);
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.report_staged("b");
+    (fixture, run)
+}
+
+/// The job last ran on h1, which is now being updated.
+fn updating(persistent: &str) -> Fixture {
+    let (mut fixture, run) = granted_during_run(persistent);
+    succeed(&mut fixture, &run, 1);
+    fixture.begin_change(1);
     fixture
 }
 
 #[test]
 fn job_waits_for_an_updating_host_unless_it_is_silent() {
-    let mut fixture = updating();
+    let mut fixture = updating("['data']");
     assert_eq!(tick(&mut fixture, 20), None);
     assert_eq!(wait_reason(&fixture, 20), Some(JobWait::HostUpdating(h(1))));
     fixture.mark_silent(1);
@@ -468,12 +496,40 @@ fn job_waits_for_an_updating_host_unless_it_is_silent() {
 }
 
 #[test]
-fn manual_run_leaves_an_updating_host_only_if_asked() {
-    assert_eq!(updating().submit(run_now()), Reply::Refused(JobWait::HostUpdating(h(1)).into()));
-    for (level, host) in [(5, None), (6, Some(h(2)))] {
-        let mut fixture = updating();
-        fixture.fleet.level = level;
-        let reply = fixture.submit(Request::RunJob { job: mail(), host });
-        assert!(matches!(reply, Reply::JobGranted { .. }), "{reply:?}");
+fn job_waits_for_a_reboot_until_the_host_is_lost() {
+    let mut fixture = updating("['data']");
+    fixture.mark_silent(1);
+    let mut system = fixture.host_service(1).clone();
+    system.system.get_or_insert_default().silence_limit = Duration::from_secs(300);
+    let host = std::sync::Arc::make_mut(fixture.fleet.hosts.get_mut(&h(1)).unwrap());
+    host.services.insert(crate::ServiceName::system(), system.into());
+    host.services.get_mut(&web()).unwrap().change.as_mut().unwrap().purpose = Purpose::System;
+
+    for (silence, expected) in [(299, Some(JobWait::HostUpdating(h(1)))), (300, None)] {
+        let plan = plan_after_silence(&fixture, 20, 20, Duration::from_secs(silence));
+        assert_eq!(plan.forecasts[&(web(), mail())].wait, expected);
     }
+}
+
+#[test]
+fn job_without_folders_leaves_an_updating_host() {
+    assert_eq!(tick(&mut updating("[]"), 20).unwrap().host, h(2));
+}
+
+#[test]
+fn manual_run_is_granted_during_an_update() {
+    let reply = updating("['data']").submit(run_now());
+    assert!(matches!(reply, Reply::JobGranted { .. }), "{reply:?}");
+}
+
+#[test]
+fn new_user_goes_before_the_next_run() {
+    let (mut fixture, run) = granted_during_run("['data']");
+    let reason = job_folders::decline_reason(&id("c"), &run.id());
+    fixture.report(1, Report::Abandoned { fence: fixture.fence(1), reason });
+    succeed(&mut fixture, &run, 1);
+    assert_eq!(wait_reason(&fixture, 20), Some(JobWait::NewUserFirst(h(1))));
+
+    fixture.grant(1).unwrap();
+    assert_eq!(tick(&mut fixture, 20), None);
 }

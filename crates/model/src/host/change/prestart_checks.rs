@@ -15,6 +15,7 @@ use crate::{
     Release, ReleaseId, Timestamp,
     fleet::{Availability, ChangeGrant, Order, ServiceAssignment},
     host::{Effect, Host, PrestartResult, Ticket},
+    planner::job_folders::is_decline_reason,
 };
 
 /// Interval between checks while there is no obstacle.
@@ -164,7 +165,9 @@ impl Host {
 
     fn staging_obstacle(&self, release: &ReleaseId) -> Option<&String> {
         let falls_back = self.assigned.as_ref().is_some_and(|(_, assigned)| assigned.falls_back);
-        self.prestart.obstacle_in(if falls_back { Order::Replace } else { Order::Beside }, release)
+        let order = if falls_back { Order::Replace } else { Order::Beside };
+        // A running job delays only the change itself, because it may outlast the staging deadline.
+        self.prestart.obstacle_in(order, release).filter(|why| !is_decline_reason(why))
     }
 
     /// The last result, or `None` during a change.
@@ -192,7 +195,7 @@ impl Host {
             .host
             .as_ref()
             .or(obstacles.beside.as_ref())
-            .or_else(|| obstacles.releases.values().next());
+            .or_else(|| obstacles.releases.values().find(|why| !is_decline_reason(why)));
         obstacle
             .filter(|why| {
                 !wanted.any(|release| self.prestart.reported.get(&release.id) == Some(why))

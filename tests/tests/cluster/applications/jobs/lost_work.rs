@@ -91,3 +91,24 @@ async fn laravel_recipe_runs_the_tasks_of_skipped_minutes() -> Result<()> {
     assert_eq!(starts(&fixture), ["background", "daily", "background"]);
     expect_exit(&fixture, &[], 0, "status", (0, "skipped 4 of its due times")).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn manual_run_waits_for_the_host_with_its_files() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?).await?;
+    let push = |name, keys| -> Result<String> {
+        let source = release(&fixture, name, RARELY, "")?;
+        let path = Path::new(&source).join("deployinator.toml");
+        let table = format!("[service.web]\npersistent = ['data']\n{keys}");
+        fs::write(&path, fs::read_to_string(&path)?.replace("[service.web]", &table))?;
+        Ok(format!("push {source}"))
+    };
+    run_ok(&fixture, &[0], &format!("{} --wait", push("one", "")?)).await?;
+    run_ok(&fixture, &[0], "run --job report").await?;
+
+    run_ok(&fixture, &[0], &push("two", "soak = '10s'")?).await?;
+    wait_for_output(&fixture, "status", "stays with its files").await?;
+    expect_exit(&fixture, &[], 0, "run --job report", (0, "files stay behind")).await?;
+    assert_eq!(starts(&fixture).len(), 2);
+    Ok(())
+}
