@@ -1,7 +1,7 @@
 //! The state of Caddy on a host, and the sites that `setup --domain` keeps there.
 //!
-//! A site's settings are stored on the host, in the first line of the site's file, rather than in
-//! the fleet's folder on an admin's machine. Every admin therefore sees the same sites.
+//! The first line of a site's file repeats its settings, for command lines that know no
+//! [record](crate::record).
 
 pub mod access_log;
 mod adapted;
@@ -22,6 +22,7 @@ use crate::{
 
 pub const CADDYFILE: &str = "/etc/caddy/Caddyfile";
 pub const SITES_DIR: &str = "/etc/caddy/deployinator";
+pub(crate) const DEFAULT_PAGE: &str = include_str!("setup/https/maintenance.html");
 const IMPORT_LINE: &str = "import /etc/caddy/deployinator/*.caddy";
 const SITE_PREFIX: &str = "# deployinator-site ";
 

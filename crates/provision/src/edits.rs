@@ -6,13 +6,14 @@ use std::{collections::BTreeSet, time::Duration};
 use api::{Exit, Failure};
 use atomicfile::PRIVATE;
 use config::Settings;
-use model::{HostId, Role, orphan_notice};
+use model::{HostId, Role, ServiceName, orphan_notice};
 
 use crate::{
     Report, Request, Session, cluster, collect_all,
     facts::Host,
     files::{CONFIG_DIR, ConfigFiles},
     incomplete, join,
+    record::Transaction,
     request::Action,
 };
 
@@ -20,7 +21,7 @@ use crate::{
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The configuration keys that may not be edited, because a different value would cut the host off
 /// from its fleet.
-const FIXED_KEYS: [&str; 6] = [
+pub(crate) const FIXED_KEYS: [&str; 6] = [
     "agent.host",
     "agent.listen",
     "agent.advertise",
@@ -91,6 +92,20 @@ impl Edit {
         self.host.facts.files.0 != self.after.0 || self.host.facts.is_refresh_due
     }
 
+    /// The services whose site must follow this edit.
+    pub fn changed_sites(&self) -> Vec<ServiceName> {
+        let files = &self.host.facts.files;
+        let before = files.settings().map(|it| it.services).unwrap_or_default();
+        let target =
+            |it: &config::Service| (it.address, it.instances, it.beside, it.balancer.clone());
+        let mut names = files.service_names();
+        names.retain(|name| {
+            files.0.contains_key(&config::https_file(name.as_str()))
+                && before.get(name).map(target) != self.settings.services.get(name).map(target)
+        });
+        names
+    }
+
     /// The keys that change, with their old and new values.
     fn difference(&self) -> Vec<String> {
         let before = &self.host.facts.files;
@@ -98,12 +113,12 @@ impl Edit {
         let new = self.after.keys();
         let mut lines = Vec::new();
         for key in before.changed_keys(&self.after) {
-            // Hide values that may be secrets, because the output may end up in the log of a CI
-            // job.
-            let is_secret = key.contains(".environment.") || key.contains(".headers.");
             for (sign, value) in [('-', old.get(&key)), ('+', new.get(&key))] {
                 lines.extend(value.map(|value| {
-                    format!("{sign} {key} = {}", if is_secret { "(hidden)" } else { value })
+                    format!(
+                        "{sign} {key} = {}",
+                        if crate::files::is_secret(&key, value) { "(hidden)" } else { value }
+                    )
                 }));
             }
         }
@@ -216,9 +231,43 @@ pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
     checked.map(drop)
 }
 
-/// Applies the edits in order. A host that rejects its edit gets its old files back, and later
-/// hosts are left alone.
+/// Warnings about the sites that these edits interrupt. Caddy has one check port for a site, so it
+/// cannot follow the hosts one by one.
+pub fn interruptions(edits: &[Edit]) -> BTreeSet<String> {
+    let mut warnings = BTreeSet::new();
+    for edit in edits {
+        for name in edit.changed_sites() {
+            let ports = [&edit.host.facts.files, &edit.after]
+                .map(|it| it.service_number(&name, &["balancer", "port"]));
+            if let [Some(old), Some(new)] = ports
+                && old != new
+            {
+                warnings.insert(format!(
+                    "the check port of {name} changes from {old} to {new}, which interrupts its site until Caddy and the hosts both have it"
+                ));
+            }
+        }
+    }
+    warnings
+}
+
+/// Applies the edits to the hosts and to the record.
 pub async fn apply(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
+    Transaction::open(session, edits.iter().map(|edit| &edit.host))?.apply(session, edits).await
+}
+
+impl Transaction {
+    pub async fn apply(&mut self, session: &Session, edits: &[Edit]) -> Result<(), Failure> {
+        self.begin(session).map_err(crate::unchanged)?;
+        self.edit(edits);
+        write(session, edits).await?;
+        self.commit(session).map_err(incomplete)
+    }
+}
+
+/// Writes the edits in order. A host that rejects its edit gets its old files back, and later hosts
+/// are left alone.
+pub async fn write(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
     let changes: Vec<&Edit> = edits.iter().filter(|edit| edit.is_change()).collect();
     for (index, edit) in changes.iter().enumerate() {
         let host = &edit.host;

@@ -12,6 +12,7 @@ use crate::{
     firewall::Firewall,
     network::{is_public, is_shared},
     options::Destination,
+    record::FleetRecord,
 };
 
 /// An inspected host.
@@ -110,6 +111,10 @@ pub struct Facts {
     pub ca: Option<String>,
     pub files: ConfigFiles,
     pub caddy: Caddy,
+    /// This host's copy.
+    pub record: Option<FleetRecord>,
+    /// The mark of the last command that changed the host.
+    pub(crate) claim: String,
 }
 
 impl Facts {
@@ -163,6 +168,8 @@ impl Facts {
             program: report.get("program").filter(|_| !has("linked")).map(str::to_owned),
             is_refresh_due: report.all("pending").any(|action| action != "caddy"),
             caddy: Caddy::parse(report),
+            record: FleetRecord::decode(text("record"))?,
+            claim: text("claim").to_owned(),
             system_files: report.all("system-file").map(str::to_owned).collect(),
             ca: report.get("ca").map(|hex| decode_hex(hex).unwrap_or_default()),
             files: ConfigFiles(report.all("file").map(file).collect::<Result<_, String>>()?),

@@ -16,6 +16,12 @@ pub(crate) const TLS_DIR: &str = "/etc/deployinator/tls";
 pub const HOST_FILE: &str = "10-host.toml";
 pub const FLEET_FILE: &str = "20-fleet.toml";
 pub const INVENTORY_FILE: &str = "30-inventory.toml";
+/// The `[settings]` of a fleet file.
+pub(crate) const SETTINGS_FILE: &str = "21-settings.toml";
+/// A host's `settings` in a fleet file. They override those of the fleet and its services.
+pub(crate) const HOST_SETTINGS_FILE: &str = "48-host-settings.toml";
+/// It sorts last, so that a user's file does not turn a job on again.
+pub(crate) const NO_JOBS_FILE: &str = "zz-fleet-without-jobs.toml";
 
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/deployinator";
 
@@ -57,7 +63,7 @@ pub fn install_system_files(files: &[(&str, &'static str)]) -> Vec<Request<'stat
 }
 
 /// A host's configuration files, by name.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ConfigFiles(pub BTreeMap<String, String>);
 
 impl ConfigFiles {
@@ -67,6 +73,32 @@ impl ConfigFiles {
             let root = Value::Table(parse(text)?);
             path.iter().try_fold(&root, |value, key| value.get(key)).cloned()
         })
+    }
+
+    pub(crate) fn from_table(table: &Table) -> Self {
+        Self([(String::new(), table.to_string())].into())
+    }
+
+    pub(crate) fn service_value(&self, service: &ServiceName, keys: &[&str]) -> Option<Value> {
+        self.value(&[&["service", service.as_str()], keys].concat())
+    }
+
+    pub(crate) fn service_number(&self, service: &ServiceName, keys: &[&str]) -> Option<u16> {
+        self.service_value(service, keys)?.as_integer()?.try_into().ok()
+    }
+
+    pub fn service_names(&self) -> Vec<ServiceName> {
+        self.services().iter().filter_map(|name| name.parse().ok()).collect()
+    }
+
+    /// These files, cut down to the table of one service.
+    pub(crate) fn part_of(&self, service: &ServiceName) -> Self {
+        let part = |(name, text): (&String, &String)| {
+            let table = parse(text)?;
+            let own = service_table(service, services_in(&table)?.get(service.as_str())?.clone());
+            Some((name.clone(), if own == table { text.clone() } else { own.to_string() }))
+        };
+        Self(self.0.iter().filter_map(part).collect())
     }
 
     pub fn host(&self) -> Option<HostId> {
@@ -192,26 +224,6 @@ impl ConfigFiles {
         Self(self.0.into_iter().filter_map(filter).collect())
     }
 
-    /// The settings of one service, as one file. If they have a file of their own, its comments are
-    /// kept.
-    pub fn service_text(&self, name: &ServiceName) -> String {
-        let part = |text| {
-            let table = parse(text)?;
-            let own = services_in(&table)?.get(name.as_str())?.clone();
-            Some((text, table, own))
-        };
-        let parts: Vec<(&str, Table, Value)> =
-            self.0.values().filter_map(|text: &String| part(text)).collect();
-        if let [(text, table, own)] = &parts[..]
-            && *table == service_table(name, own.clone())
-        {
-            return (*text).to_owned();
-        }
-        let merged =
-            parts.into_iter().map(|(.., own)| own).reduce(merge).unwrap_or(Table::new().into());
-        format!("{EDIT_ADVICE}\n{}", service_table(name, merged))
-    }
-
     pub fn settings(&self) -> Result<Settings, String> {
         config::parse(CONFIG_DIR, &self.sources()).map_err(|problems| {
             problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
@@ -221,12 +233,41 @@ impl ConfigFiles {
 
 /// Whether `setup` writes this file for each host, and keeps it up to date.
 pub fn is_generated(name: &str) -> bool {
-    let https = config::https_file("*");
-    let (start, end) = https.split_once('*').unwrap_or_default();
-    [HOST_FILE, INVENTORY_FILE].contains(&name) || (name.starts_with(start) && name.ends_with(end))
+    is_derived(name) || [HOST_FILE, HOST_SETTINGS_FILE].contains(&name)
 }
 
-fn parse(text: &str) -> Option<Table> {
+/// Whether the file follows from the record, which therefore does not store it.
+pub fn is_derived(name: &str) -> bool {
+    [INVENTORY_FILE, NO_JOBS_FILE].contains(&name) || name.starts_with("45-https-")
+}
+
+/// Whether the user has written this file. An export only names it.
+pub(crate) fn is_attachment(name: &str) -> bool {
+    !(is_generated(name)
+        || [FLEET_FILE, SETTINGS_FILE].contains(&name)
+        || name.starts_with("25-person-")
+        || name.starts_with("40-service-"))
+}
+
+pub fn is_plain_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.ends_with(".toml")
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+}
+
+/// Whether a value may have a password, and must stay out of repositories and CI logs.
+pub(crate) fn is_secret(key: &str, value: &str) -> bool {
+    let has_login = |url: &str| {
+        url.split(['/', '"', ' ']).next().is_some_and(|it| it.contains('@')) || url.contains('?')
+    };
+    let key = format!(".{key}");
+    key.contains(".environment.")
+        || key.contains(".headers.")
+        || value.split("://").skip(1).any(has_login)
+        || value.to_lowercase().contains("password=")
+}
+
+pub(crate) fn parse(text: &str) -> Option<Table> {
     let text = model::text::fix_line_ends(text);
     tomldepth::check(&text).ok()?;
     text.parse().ok()
@@ -244,7 +285,7 @@ fn service_table(name: &ServiceName, settings: Value) -> Table {
 }
 
 /// Merges as the agent does: tables key by key, while other values are replaced.
-fn merge(earlier: Value, later: Value) -> Value {
+pub(crate) fn merge(earlier: Value, later: Value) -> Value {
     match (earlier, later) {
         (Value::Table(mut merged), Value::Table(later)) => {
             for (key, value) in later {
@@ -258,26 +299,6 @@ fn merge(earlier: Value, later: Value) -> Value {
         }
         (_, later) => later,
     }
-}
-
-/// A file with only the given values for a service.
-pub fn options(
-    name: &ServiceName,
-    user: Option<&str>,
-    port: Option<u16>,
-    probe: Option<&str>,
-) -> String {
-    let http = |path: &str| {
-        Table::from_iter([("kind".into(), "http".into()), ("path".into(), path.into())]).into()
-    };
-    let values = [
-        ("user", user.map(Value::from)),
-        ("port", port.map(|port| i64::from(port).into())),
-        ("probe", probe.map(http)),
-    ];
-    let table: Table =
-        values.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
-    service_table(name, table.into()).to_string()
 }
 
 /// The content of [`HOST_FILE`]. With `wildcard`, the agent also listens on the host's other

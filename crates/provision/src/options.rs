@@ -1,6 +1,6 @@
 //! The options of `setup`, and of the other commands that use SSH.
 
-use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf, str::FromStr, time::Duration};
 
 use clap::{Args, ValueEnum};
 use ipnet::IpNet;
@@ -21,7 +21,7 @@ pub struct SshArgs {
     pub dry_run: bool,
 }
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 #[command(after_help = AFTER_HELP)]
 pub struct Setup {
     /// Hosts, as you pass them to ssh: USER@HOST, an alias, or ssh://USER@HOST:PORT. The user must
@@ -29,7 +29,7 @@ pub struct Setup {
     #[arg(value_name = "HOST")]
     pub hosts: Vec<Destination>,
     /// Service to add to these hosts, with the settings that other hosts have for it. Can be
-    /// repeated. Required for a new fleet.
+    /// repeated. Default for a new fleet: those of ./deployinator.toml.
     #[arg(long, value_name = "SERVICE")]
     pub service: Vec<ServiceName>,
     /// Give new hosts only the services named with --service. By default they also get those of
@@ -73,6 +73,24 @@ pub struct Setup {
     /// With --rebuild, restore this file from `cluster backup`.
     #[arg(long, value_name = "FILE", requires = "rebuild")]
     pub from: Option<PathBuf>,
+    /// Print the fleet's hosts, services, sites and policies as a file for --file.
+    #[arg(long, conflicts_with_all = EDITS, conflicts_with_all = ["file", "unset", "dry_run"])]
+    pub export: bool,
+    /// Show how the fleet differs from this file, and apply it. What it leaves out is kept.
+    #[arg(long, value_name = "FILE", conflicts_with_all = EDITS, conflicts_with = "unset")]
+    pub file: Option<PathBuf>,
+    /// Remove a setting, such as service.web.before_migrate, from all hosts. Can be repeated.
+    #[arg(long, value_name = "KEY")]
+    pub unset: Vec<String>,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    /// The services of the project in the current folder, with their ports.
+    #[arg(skip)]
+    pub project: BTreeMap<ServiceName, Option<u16>>,
+    /// With `rebuild`: the host gets all services, settings and sites of the spare record.
+    #[arg(skip)]
+    pub restores_record: bool,
     /// How long to wait for all hosts to join the cluster, and for a certificate.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
@@ -86,7 +104,7 @@ pub struct Setup {
     pub https: Https,
 }
 
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "HTTPS")]
 pub struct Https {
     /// Serve the service at https://DOMAIN, through Caddy on one of the hosts. Can be repeated.
@@ -149,7 +167,7 @@ impl Https {
 }
 
 // A site keeps each of these until it is given again, or disabled.
-#[derive(Debug, Default, PartialEq, Eq, Args)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 #[group(conflicts_with = "no_domain")]
 pub struct FeatureArgs {
     /// Redirect this domain of the site to the same name with or without www, or else to the
@@ -264,6 +282,21 @@ pub struct ReplaceCa {
 /// The value of `--acme-directory` that selects Caddy's own CAs.
 pub const DEFAULT_ACME: &str = "default";
 
+/// The options for which a fleet file has keys.
+const EDITS: [&str; 11] = [
+    "hosts",
+    "service",
+    "port",
+    "addresses",
+    "agent_port",
+    "domains",
+    "fronts",
+    "dropped_fronts",
+    "maintenance_page",
+    "no_domain",
+    "FeatureArgs",
+];
+
 const AFTER_HELP: &str = "\
 The hosts join the fleet named by --fleet, or the default fleet, or a new fleet named prod.
 Run it again to add hosts or to resume. Files that you have edited are kept.";
@@ -314,7 +347,7 @@ impl fmt::Display for Domain {
     }
 }
 
-fn acme_directory(url: &str) -> Result<String, &'static str> {
+pub(crate) fn acme_directory(url: &str) -> Result<String, &'static str> {
     let is_plain = url.chars().all(|c| c.is_ascii_graphic() && !"\"`{}\\#".contains(c));
     if url == DEFAULT_ACME || (url.starts_with("https://") && is_plain) {
         Ok(url.to_owned())

@@ -26,6 +26,10 @@ pub enum Request<'a> {
         content: &'a [u8],
     },
     Remove(String),
+    /// Leaves this command's mark on the host.
+    Claim(&'a str),
+    /// Fails if the host has another mark.
+    ExpectClaim(&'a str),
     /// Records on the host that an action is due. If this run is interrupted, the next run performs
     /// it.
     Schedule(Action),
@@ -162,6 +166,8 @@ impl<'a> Request<'a> {
         };
         match self {
             Self::Inspect => line("inspect", ""),
+            Self::Claim(mark) => line("claim", mark),
+            Self::ExpectClaim(mark) => line("expect-claim", mark),
             Self::ShowCluster { socket } => line("show-cluster", socket),
             Self::FindFile(path) => line("find-file", path),
             Self::Write { path, .. } => line("write", path),

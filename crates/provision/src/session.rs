@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
 };
@@ -34,6 +34,9 @@ pub trait Frontend {
     fn meter(&self, verb: &'static str) -> Meter;
     /// Asks for confirmation if the session is interactive, and fails if the user declines.
     fn confirm(&self, action: &str) -> Result<(), Failure>;
+    fn is_interactive(&self) -> bool;
+    /// A policy as `policy show` prints it.
+    fn policy_text(&self, policy: &api::v1::Policy) -> String;
     /// Builds a client from values in the formats of `--agent` and `--tls`.
     async fn client(&self, agents: &[String], tls: &str) -> Result<Client, Failure>;
 }
@@ -51,6 +54,10 @@ pub struct Session {
     pub(crate) extra_agents: Vec<String>,
     has_new_ssh_config: Cell<bool>,
     warnings: RefCell<BTreeSet<String>>,
+    /// The mark that each SSH destination must still have.
+    claims: RefCell<BTreeMap<String, String>>,
+    /// The user has confirmed the whole command, so its steps ask nothing.
+    pub is_confirmed: Cell<bool>,
 }
 
 impl Session {
@@ -82,6 +89,8 @@ impl Session {
             ssh: Ssh::new(config),
             extra_agents,
             warnings: RefCell::default(),
+            claims: RefCell::default(),
+            is_confirmed: Cell::new(false),
         })
     }
 
@@ -129,7 +138,20 @@ impl Session {
         action: &str,
         requests: &[Request<'_>],
     ) -> Result<Report, HostError> {
-        self.ssh.run(host, action, requests, self.frontend.meter("copied"))
+        let claims = self.claims.borrow();
+        let guard = claims.get(&host.to_string()).map(|mark| Request::ExpectClaim(mark));
+        let requests = [guard.as_slice(), requests].concat();
+        self.ssh.run(host, action, &requests, self.frontend.meter("copied"))
+    }
+
+    pub(crate) fn expect_claim(&self, host: &Destination, mark: Option<String>) {
+        let mut claims = self.claims.borrow_mut();
+        claims.remove(&host.to_string());
+        claims.extend(mark.map(|mark| (host.to_string(), mark)));
+    }
+
+    pub(crate) fn confirm(&self, action: &str) -> Result<(), Failure> {
+        if self.is_confirmed.get() { Ok(()) } else { self.frontend.confirm(action) }
     }
 
     pub fn is_member(&self, name: &HostId) -> bool {

@@ -5,6 +5,7 @@
 
 mod apply;
 mod firewalls;
+mod from_file;
 mod https;
 mod plan;
 mod readiness;
@@ -26,9 +27,12 @@ use crate::{
     Session,
     caddy::reload,
     collect_all,
+    edits::Edit,
     facts::Host,
+    fleet_file::{FleetFile, policy},
     options::Setup,
     programs::{self, Programs},
+    record::{self, FleetRecord, Transaction},
     unchanged,
 };
 
@@ -66,16 +70,25 @@ pub fn check_options(args: &Setup) -> Result<(), Failure> {
 /// `operator` is the name that the fleet's log gets.
 pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<Summary, Failure> {
     let is_new = session.local.record.hosts.is_empty();
+    let file = args.file.as_deref().map(FleetFile::read).transpose()?;
+    let args = &mut args.clone();
+    if let Some(file) = &file {
+        args.hosts = from_file::further_hosts(session, file)?;
+    } else if is_new && args.service.is_empty() {
+        args.service = args.project.keys().cloned().collect();
+    }
+    session.is_confirmed.set(session.is_confirmed.get() || args.yes || file.is_some());
+
     if is_new && args.hosts.is_empty() {
         return usage(
             "a new fleet needs hosts",
             "name them: `deployinator setup root@h1 root@h2 --service web`",
         );
     }
-    if is_new && args.service.is_empty() {
+    if is_new && args.service.is_empty() && file.iter().all(|it| it.services.is_empty()) {
         return usage(
             "a new fleet needs a service",
-            "add `--service web --port 8080 --probe /healthz`",
+            "run this in a project with a valid deployinator.toml, or add `--service web`",
         );
     }
     if is_new && args.rebuild {
@@ -102,7 +115,7 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     session.progress(&format!("checking the hosts for the {kind} fleet {}", session.local.fleet));
     let backup =
         if args.rebuild { rebuild::begin(session, args).await.map_err(unchanged)? } else { None };
-    let mut inputs = Inputs::gather(session, args).await.map_err(unchanged)?;
+    let mut inputs = Inputs::gather(session, args, file).await.map_err(unchanged)?;
     let plan = prepare(session, args, &mut inputs).await.map_err(|failure| {
         match inputs.findings.has_opened_ports {
             true => Failure {
@@ -112,10 +125,20 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
             false => unchanged(failure),
         }
     })?;
-    if args.ssh.dry_run {
-        return Ok(summary::dry_run(&session.local, args, &plan));
+    let kept = inputs.file.iter().flat_map(|file| file.kept(&inputs.transaction.record));
+    let mut kept: Vec<String> = kept.map(|line| format!("  {line}")).collect();
+    if !kept.is_empty() {
+        kept.insert(0, "the fleet keeps these, which the file lacks. To remove one:".to_owned());
     }
-    let mut sites = apply::run(session, args, &plan, backup.as_ref(), operator).await?;
+    if args.ssh.dry_run {
+        let mut summary = summary::dry_run(&session.local, args, &plan);
+        summary.details.extend(kept);
+        return Ok(summary);
+    }
+
+    let mut sites =
+        apply::run(session, args, &plan, &mut inputs, backup.as_ref(), operator).await?;
+    sites.extend(kept);
     readiness::check(session, args, &plan, &inputs.findings).await?;
     sites.extend(inputs.findings.closed_ports);
     let mut summary = summary::ready(&session.local, &plan, sites, args.service.first());
@@ -131,6 +154,15 @@ pub async fn update(session: &mut Session, operator: &str) -> Result<Vec<String>
     update_without(session, None, operator).await
 }
 
+/// Whether Caddy's files lag behind the hosts', as after an interrupted command.
+pub async fn is_update_due(session: &Session) -> bool {
+    let mut args = Setup::default();
+    let inputs = Inputs::gather(session, &mut args, None).await;
+    inputs
+        .and_then(|it| it.plan(session, &args))
+        .is_ok_and(|plan| plan.fronts.iter().any(https::Front::will_reload))
+}
+
 /// Like [`update`], and deletes the sites of the `removed` services.
 pub async fn update_without(
     session: &mut Session,
@@ -141,9 +173,9 @@ pub async fn update_without(
     let mut args = Setup { timeout: UPDATE_TIMEOUT, is_update: true, ..Setup::default() };
     args.https.removed = removed;
     let updated = async {
-        let mut inputs = Inputs::gather(session, &args).await?;
+        let mut inputs = Inputs::gather(session, &mut args, None).await?;
         let plan = prepare(session, &args, &mut inputs).await?;
-        apply::run(session, &args, &plan, None, operator).await?;
+        apply::run(session, &args, &plan, &mut inputs, None, operator).await?;
         for gap in plan.without_front.iter().map(readiness::without_front) {
             session.warn(&format!("{}; {}", gap.text, gap.next.unwrap_or_default()));
         }
@@ -163,14 +195,25 @@ struct Inputs {
     hosts: Vec<Host>,
     programs: Programs,
     ca: Option<String>,
-    request: SiteRequest,
+    transaction: Transaction,
+    file: Option<FleetFile>,
+    sites: Vec<SiteRequest>,
     status: StatusResponse,
     findings: Findings,
 }
 
 impl Inputs {
-    async fn gather(session: &Session, args: &Setup) -> Result<Self, Failure> {
-        let hosts = inspect_all(session, args)?;
+    /// Also completes `args` with the hosts and services that follow from the file or the record.
+    async fn gather(
+        session: &Session,
+        args: &mut Setup,
+        file: Option<FleetFile>,
+    ) -> Result<Self, Failure> {
+        let mut hosts = inspect_all(session, args)?;
+        for host in hosts.iter_mut().filter(|host| host.is_new()) {
+            let stated = file.as_ref().and_then(|file| file.hosts.get(&host.name())?.address);
+            host.requested_address = host.requested_address.or(stated);
+        }
         let programs =
             Programs::load(session, args.programs.as_deref(), &without_programs(&hosts)).await?;
         let ca = session.local.ca_certificate()?;
@@ -178,9 +221,8 @@ impl Inputs {
             // A dry run must also report a CA that cannot issue certificates.
             session.local.authority()?;
         }
-        let request = SiteRequest::prepare(session, args, &hosts).await?;
         let status = match session.members {
-            Ok(_) => session.client.status(None).await?,
+            Ok(_) => session.client.clone().verbatim().status(None).await?,
             Err(_) => StatusResponse::default(),
         };
         let fleet = if args.rebuild {
@@ -188,7 +230,29 @@ impl Inputs {
         } else {
             session.local.fleet.clone()
         };
-        Ok(Self { fleet, hosts, programs, ca, request, status, findings: Findings::default() })
+
+        let mut transaction = load_record(session, args, &hosts)?;
+        if !args.rebuild {
+            transaction.observe(|record| policy::observe(session, &status, record));
+        }
+        let stored = &mut transaction.record;
+        for host in hosts.iter().filter(|it| !it.is_new() && !it.is_foreign(ca.as_deref())) {
+            if stored.host(&host.name()).is_none() {
+                stored.readmit(host);
+            }
+        }
+        let sites = site_requests(session, args, file.as_ref(), &hosts, stored).await?;
+        Ok(Self {
+            fleet,
+            hosts,
+            programs,
+            ca,
+            transaction,
+            file,
+            sites,
+            status,
+            findings: Findings::default(),
+        })
     }
 
     fn plan(&self, session: &Session, args: &Setup) -> Result<Plan, Failure> {
@@ -200,12 +264,83 @@ impl Inputs {
             members: session.members.as_deref().ok(),
             programs: &self.programs,
             hosts: &self.hosts,
-            https: &self.request,
+            stored: &self.transaction.record,
+            file: self.file.as_ref(),
+            sites: &self.sites,
             status: &self.status,
             findings: &self.findings,
         };
-        planner.plan()
+        let checked = planner.plan().and_then(|plan| {
+            // Unlike the other flags, these can change any key.
+            if self.file.is_some() || !args.unset.is_empty() {
+                for host in plan.hosts.iter().filter(|it| !it.host.is_new()) {
+                    Edit::new(
+                        host.host.clone(),
+                        host.after.clone(),
+                        session.local.own_name().as_deref(),
+                    )?;
+                }
+            }
+            Ok(plan)
+        });
+        checked.map_err(|failure| match &self.file {
+            Some(file) => file.locate(failure),
+            None => failure,
+        })
     }
+}
+
+fn load_record(session: &Session, args: &Setup, hosts: &[Host]) -> Result<Transaction, Failure> {
+    Transaction::load(session, hosts, |record| {
+        record.retain_hosts(|name| {
+            !args.rebuild && hosts.iter().any(|it| !it.is_new() && it.name() == *name)
+        });
+        if args.rebuild && !args.restores_record {
+            record.files.0.clear();
+            record.services.values_mut().for_each(record::ServiceRecord::remove);
+        }
+    })
+}
+
+async fn site_requests(
+    session: &Session,
+    args: &mut Setup,
+    file: Option<&FleetFile>,
+    hosts: &[Host],
+    stored: &FleetRecord,
+) -> Result<Vec<SiteRequest>, Failure> {
+    let mut sites = Vec::from_iter(SiteRequest::from_flags(args, stored)?);
+    if let Some(file) = file {
+        from_file::check_hosts(file, hosts, stored)?;
+        sites = from_file::site_requests(file, stored)?;
+        // These count as named, so they get their grants, and are checked for readiness.
+        let runs_services = |host: &&Host| !file.services_of(&host.name()).is_empty();
+        args.hosts.extend(hosts.iter().filter(runs_services).map(|host| host.ssh.clone()));
+    }
+    if args.restores_record {
+        args.service = stored
+            .services
+            .iter()
+            .filter(|(_, it)| !it.is_removed())
+            .map(|(name, _)| name.clone())
+            .collect();
+        for name in args.service.iter().filter(|name| stored.site(name).is_some()) {
+            let mut request = SiteRequest::new(name.clone());
+            request.options.fronts = hosts.iter().map(Host::name).collect();
+            sites.push(request);
+        }
+    }
+
+    for request in &mut sites {
+        let added = match file {
+            Some(file) => file.services[&request.service].hosts.clone(),
+            None => {
+                hosts.iter().filter(|it| args.hosts.contains(&it.ssh)).map(Host::name).collect()
+            }
+        };
+        request.prepare(session, args, hosts, stored, &added).await?;
+    }
+    Ok(sites)
 }
 
 fn without_programs(hosts: &[Host]) -> Vec<&Host> {
@@ -216,6 +351,18 @@ fn without_programs(hosts: &[Host]) -> Vec<&Host> {
 /// folder.
 async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result<Plan, Failure> {
     let draft = plan_addresses(session, args, inputs).await?;
+    let stored = &inputs.transaction.record;
+    let difference = inputs
+        .file
+        .as_ref()
+        .map(|file| from_file::difference(session, file, stored, &draft))
+        .transpose()?;
+    for name in inputs.file.iter().flat_map(FleetFile::missing_attachments) {
+        session.progress(&format!(
+            "{} is not on this machine, so the fleet keeps its copy",
+            name.display()
+        ));
+    }
     survey::check_jump_host(session, &draft.hosts).await?;
     let host_warnings = draft.hosts.iter().map(|it| (&it.host, &it.warnings));
     for (host, warnings) in
@@ -230,10 +377,13 @@ async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result
     let borrows_account = args.user.is_none()
         && draft.hosts.iter().any(|it| it.borrows_account && it.copied_from.is_none());
     if !args.ssh.dry_run && (borrows_account || !draft.warnings_to_confirm.is_empty()) {
-        session.frontend.confirm("set up the hosts")?;
+        session.confirm("set up the hosts")?;
     }
     let reloaded = draft.fronts.iter().filter(|front| front.will_reload()).map(|front| &front.host);
     reload::confirm(session, reloaded, !args.ssh.dry_run && !args.is_update)?;
+    if let Some(lines) = difference {
+        from_file::confirm(session, args, &lines)?;
+    }
     survey::check_packages(session, args, &draft, &mut inputs.findings)?;
     if !args.ssh.dry_run {
         firewalls::open(session, args, &draft, &mut inputs.findings)?;
@@ -292,6 +442,23 @@ fn inspect_all(session: &Session, args: &Setup) -> Result<Vec<Host>, Failure> {
         ));
     }
     hosts.extend(others);
+
+    // Without the hosts that a colleague has added, Caddy would lose them.
+    let stored = FleetRecord::choose(
+        record::spare(&session.local)?,
+        &hosts.iter().filter(|it| !it.is_new()).collect::<Vec<_>>(),
+    );
+    for known in stored.hosts.iter().filter(|it| session.is_member(&it.name)) {
+        if hosts.iter().all(|host| host.name() != known.name) {
+            let next = format!("name your own login: `deployinator setup USER@{}`", known.name);
+            hosts.push(
+                session
+                    .inspect(&known.ssh, None)
+                    .map_err(|failure| Failure { next: Some(next), ..failure })?,
+            );
+        }
+    }
+
     hosts.sort_by_cached_key(|host| {
         let name = host.name();
         let recorded = &session.local.record.hosts;

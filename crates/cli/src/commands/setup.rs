@@ -1,12 +1,32 @@
 //! `setup`: installs or extends a fleet over SSH, through the `provision` crate.
 
-use provision::{options::Setup, setup::Summary};
+use std::{collections::BTreeMap, path::Path};
+
+use model::ServiceName;
+use provision::{
+    fleet_file::{self, FleetFile},
+    options::Setup,
+    setup::Summary,
+};
 
 use super::{Context, operator_name, shared::session};
 use crate::{failure::Failure, render::Done};
 
 pub(super) async fn run(context: &mut Context, args: &Setup) -> Result<u8, Failure> {
     provision::setup::check_options(args)?;
+    if args.export {
+        let session = session::for_export(context, &args.ssh).await?;
+        context.printer.fleet_file(&fleet_file::export(&session).await?);
+        if context.printer.is_closed() {
+            return Err(Failure::new(api::Exit::Failed, "the export could not be written", None));
+        }
+        return Ok(0);
+    }
+    if let Some(path) = args.file.as_ref().filter(|_| context.options.fleet.is_none()) {
+        context.options.fleet = Some(FleetFile::read(path)?.fleet.to_string());
+    }
+
+    let args = &Setup { project: project().unwrap_or_default(), ..args.clone() };
     let mut session = session::open(context, &args.ssh).await?;
     let Summary { services, details, next } =
         provision::setup::run(&mut session, args, &operator_name(None)).await?;
@@ -14,4 +34,11 @@ pub(super) async fn run(context: &mut Context, args: &Setup) -> Result<u8, Failu
         true => session::dry_run(Done { services, details, ..Done::plain("setup --dry-run") }),
         false => Done { services, details, next, ..Done::plain("setup") },
     })
+}
+
+fn project() -> Option<BTreeMap<ServiceName, Option<u16>>> {
+    let manifest = manifest::read(Path::new("."), None).ok()?;
+    let application = manifest.application().ok()??;
+    let names = application.record.services.iter().map(|it| it.name.clone());
+    Some(names.zip(application.services.iter().map(|it| it.port)).collect())
 }

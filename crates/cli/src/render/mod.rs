@@ -64,7 +64,7 @@ pub(crate) use self::{
     locks::{Lock, locks_of},
     logs::timestamp,
     migrations::migration_line,
-    policies::changes,
+    policies::{changes, file as policy_file},
     progress::ProgressMeter,
     recovery::{BackupResult, RecoveryResult, describe_backup, describe_data_loss},
     status_feed::StatusFeed,
@@ -275,6 +275,14 @@ impl Printer {
 
     pub(crate) fn done(&mut self, done: &Done) {
         self.print(|| done.json(), |paint| done.text(paint));
+    }
+
+    /// Prints the file without wrapping its lines.
+    pub(crate) fn fleet_file(&mut self, text: &str) {
+        match self.json {
+            true => self.write(&json!({ "file": text }).to_string()),
+            false => self.write(text.trim_end()),
+        }
     }
 
     /// Prints the reason why a host has not reached the awaited state.

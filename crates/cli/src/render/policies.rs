@@ -83,7 +83,7 @@ fn keys(policy: &Policy) -> Vec<(String, String)> {
 }
 
 /// The complete policy, in the format that `policy set` accepts.
-fn file(policy: &Policy) -> String {
+pub(crate) fn file(policy: &Policy) -> String {
     fixed_keys(policy) + &tables::text(policy)
 }
 

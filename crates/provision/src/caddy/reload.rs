@@ -43,7 +43,7 @@ pub fn confirm<'a>(
     for host in hosts {
         is_in_use |= warn(session, host);
     }
-    if is_in_use && may_ask { session.frontend.confirm("reload Caddy") } else { Ok(()) }
+    if is_in_use && may_ask { session.confirm("reload Caddy") } else { Ok(()) }
 }
 
 /// Removes all sites that `setup` manages, with their logs. Also uninstalls Caddy if `setup`

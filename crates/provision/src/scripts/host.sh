@@ -11,6 +11,7 @@ connection=${1-}
 # Marks a reload or restart as due, so that the next run makes up for an interruption.
 pending=/run/deployinator-setup
 draft=/run/deployinator-setup.draft
+claim=/run/deployinator-setup.claim
 
 # fail MESSAGE [FAULT]: `Fault` in ssh.rs has the faults.
 fail() {
@@ -29,6 +30,8 @@ hex() {
 }
 
 inspect() {
+    report claim "$(cat "$claim")"
+    report record "$(cat /var/lib/deployinator/record.json)"
     report system "$(uname -s)"
     report time "$(date +%s)"
     report processor "$(uname -m)"
@@ -100,6 +103,12 @@ write() {
     fi
     chmod "$1" "$partial"
     mv -f "$partial" "$3"
+}
+
+# Of two commands that run at once, the one that has claimed a host last continues.
+expect_claim() {
+    [ "$(cat "$claim" 2> /dev/null)" = "$1" ] ||
+        fail "another command has begun to change the fleet, or the host has rebooted"
 }
 
 # check [OPTION...]
@@ -206,6 +215,8 @@ while read -r request argument; do
         find-file) [ ! -f "$argument" ] || report found "$argument" ;;
         remove) rm -f "$argument" ;;
         schedule) touch "$pending.$argument" ;;
+        expect-claim) expect_claim "$argument" ;;
+        claim) echo "$argument" > "$claim" ;;
         check) check ;;
         begin-draft) remove_tree "$draft" && trap 'remove_tree "$draft"' EXIT ;;
         check-draft) check_draft ;;

@@ -14,7 +14,7 @@ use model::{
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    https,
+    Inputs, https,
     plan::{HostPlan, Plan},
     rebuild::Backup,
     summary,
@@ -25,6 +25,7 @@ use crate::{
     cluster,
     edits::{self, Edit},
     files::{TLS_DIR, install_system_files},
+    fleet_file::policy,
     incomplete,
     local::{CERTIFICATE_DAYS, RecordedHost},
     options::Setup,
@@ -41,9 +42,11 @@ pub(super) async fn run(
     session: &mut Session,
     args: &Setup,
     plan: &Plan,
+    inputs: &mut Inputs,
     backup: Option<&Backup>,
     operator: &str,
 ) -> Result<Vec<String>, Failure> {
+    inputs.transaction.begin(session).map_err(crate::unchanged)?;
     let features = install(session, args, plan).map_err(incomplete)?;
     let installed = Instant::now();
     session.connect().await?;
@@ -65,6 +68,8 @@ pub(super) async fn run(
         .retain(|(name, _)| plan.hosts.iter().all(|it| it.host.name() != *name));
     session.local.save().map_err(incomplete)?;
     set_policies(session, args.timeout, &operator).await?;
+    set_stated_policies(session, args, plan, inputs, &operator).await.map_err(incomplete)?;
+    commit(session, plan, inputs).await.map_err(incomplete)?;
 
     let mut sites = Vec::new();
     for front in &plan.fronts {
@@ -83,6 +88,25 @@ pub(super) async fn run(
     }
     sites.extend(features);
     Ok(sites)
+}
+
+async fn commit(session: &Session, plan: &Plan, inputs: &mut Inputs) -> Result<(), Failure> {
+    let status = session.client.clone().verbatim().status(None).await?;
+    let transaction = &mut inputs.transaction;
+    transaction.record = plan.record.clone();
+    policy::observe(session, &status, &mut transaction.record);
+    transaction.commit(session)?;
+
+    let serial = transaction.record.serial;
+    if let Some(file) = &inputs.file
+        && let Err(error) = file.update_serial(serial)
+    {
+        session.warn(&format!(
+            "write serial = {serial} into {} yourself: {error}",
+            file.path.display()
+        ));
+    }
+    Ok(())
 }
 
 /// Gives every host its files, and starts or refreshes its agent. Returns the summary's lines
@@ -190,7 +214,8 @@ fn record_grants(session: &mut Session, plans: &[HostPlan], args: &Setup) -> Res
         let is_added = |name: &&ServiceName| {
             host.is_new()
                 || args.rebuild
-                || (args.service.contains(name) && !known.contains(name.as_str()))
+                || ((args.file.is_some() || args.service.contains(name))
+                    && !known.contains(name.as_str()))
         };
         let added =
             settings.services.keys().filter(is_added).map(|name| (host.name(), name.clone()));
@@ -299,6 +324,68 @@ async fn set_policies(
             session.client.operate(Operation::SetPolicy(request)).await?;
         }
         session.local.save()?;
+    }
+    Ok(())
+}
+
+/// Applies the policies of a fleet file, or those of the record in a rebuild without a backup.
+async fn set_stated_policies(
+    session: &Session,
+    args: &Setup,
+    plan: &Plan,
+    inputs: &Inputs,
+    operator: &Operator,
+) -> Result<(), Failure> {
+    if inputs.file.is_none() && (!args.restores_record || args.from.is_some()) {
+        return Ok(());
+    }
+    for (name, service) in plan.record.services.iter().filter(|(_, it)| !it.hosts.is_empty()) {
+        let read = || {
+            cluster::poll(
+                session,
+                ("a policy cannot be read", "see `deployinator status`"),
+                args.timeout,
+                async |client| {
+                    let status = client
+                        .clone()
+                        .verbatim()
+                        .status(Some(name))
+                        .await
+                        .map_err(|error| error.to_string())?;
+                    // A new cluster raises its level just after it has formed.
+                    let found = status.service(name.as_str()).filter(|_| status.fleet_level > 1);
+                    Ok(session.frontend.policy_text(
+                        &found.ok_or(format!("{name} is not ready"))?.effective_policy(),
+                    ))
+                },
+            )
+        };
+        let current = read().await?;
+        let wanted = match &inputs.file {
+            Some(file) => file.policy(name, &current)?,
+            None => service.policy.as_ref().and_then(|text| config::policy(text, "").ok()),
+        };
+        let Some(policy) = wanted.map(Policy::from) else { continue };
+        let text = session.frontend.policy_text(&policy);
+        if text == current {
+            continue;
+        }
+
+        session.progress(&format!("{name}: setting its policy"));
+        let request = SetPolicyRequest {
+            service: name.to_string(),
+            by: Some(operator.clone().into()),
+            policy: Some(policy),
+        };
+        session.client.operate(Operation::SetPolicy(request)).await?;
+        if read().await? != text {
+            let cause = format!("the agents do not know all keys of the policy of {name}");
+            return Err(Failure::new(
+                api::Exit::Failed,
+                cause,
+                Some("upgrade them: `deployinator hosts upgrade`"),
+            ));
+        }
     }
     Ok(())
 }

@@ -25,7 +25,9 @@ use self::issuance::Issuance;
 pub(super) use self::{challenges::Peer, request::SiteRequest};
 use crate::{
     Request, Session,
-    caddy::{CADDYFILE, DROP_IN, OWN_CADDYFILE, OWN_DROP_IN, SITES_DIR, Site, reload},
+    caddy::{
+        CADDYFILE, DEFAULT_PAGE, DROP_IN, OWN_CADDYFILE, OWN_DROP_IN, SITES_DIR, Site, reload,
+    },
     facts::Host,
     join,
     options::Destination,
@@ -34,7 +36,6 @@ use crate::{
 
 pub(super) const HTTP_PORT: u16 = 80;
 pub(super) const CADDY_PORTS: [u16; 2] = [HTTP_PORT, 443];
-const DEFAULT_PAGE: &str = include_str!("https/maintenance.html");
 
 /// A host that runs Caddy, with its sites after this run.
 #[derive(Debug)]
@@ -105,7 +106,17 @@ impl Front {
             files.extend(acme_root.clone().map(|root| (site.root_file(), root)));
             files.extend(planned.directives.clone().map(|text| (site.directives_file(), text)));
         }
-        files
+
+        let mut kept = files.clone();
+        for (name, old) in &self.host.facts.caddy.files {
+            if let Some(new) = kept.get_mut(name)
+                && name.ends_with(".caddy")
+                && caddyfile::is_equivalent(old, new)
+            {
+                new.clone_from(old);
+            }
+        }
+        if self.needs_reload(&kept) { files } else { kept }
     }
 
     pub(super) fn will_reload(&self) -> bool {

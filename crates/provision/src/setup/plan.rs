@@ -1,4 +1,4 @@
-//! Decides what to change on each host, without I/O.
+//! Edits the record as the options ask, and derives what to change on each host, without I/O.
 //!
 //! A new host lists the whole fleet, and its `bootstrap_expect` is the size of that list. It
 //! therefore cannot form a second cluster: it would need every existing host, and those direct it
@@ -9,6 +9,7 @@ mod checks;
 mod fronts;
 mod openings;
 pub(super) mod pace;
+mod ports;
 mod services;
 mod sites;
 #[cfg(test)]
@@ -19,7 +20,7 @@ use std::{
     net::SocketAddr,
 };
 
-use api::{Failure, v1::StatusResponse};
+use api::{Exit, Failure, v1::StatusResponse};
 use config::Settings;
 use model::{HostId, ServiceName};
 
@@ -27,14 +28,16 @@ pub(super) use self::addresses::Route;
 use super::https::{self, Front};
 use crate::{
     collect_all,
-    edits::Edit,
+    edits::{self, Edit},
     facts::Host,
     files::{self, CONFIG_DIR, ConfigFiles, FLEET_FILE, HOST_FILE, INVENTORY_FILE},
     firewall::Opening,
+    fleet_file::{FleetFile, settings},
     join,
     local::Record,
     options::Setup,
     programs::{self, Programs},
+    record::{FleetRecord, is_withheld},
 };
 
 /// Names and agent addresses.
@@ -49,6 +52,7 @@ pub(super) enum Refresh {
 
 #[derive(Debug)]
 pub(super) struct Plan {
+    pub(super) record: FleetRecord,
     pub(super) hosts: Vec<HostPlan>,
     pub(super) fronts: Vec<Front>,
     /// Every service already has a release.
@@ -130,19 +134,30 @@ pub(super) struct Planner<'a> {
     pub(super) programs: &'a Programs,
     /// Oldest first.
     pub(super) hosts: &'a [Host],
-    pub(super) https: &'a https::SiteRequest,
+    /// The record before this run's edits.
+    pub(super) stored: &'a FleetRecord,
+    pub(super) file: Option<&'a FleetFile>,
+    pub(super) sites: &'a [https::SiteRequest],
     /// Empty if the cluster does not answer.
     pub(super) status: &'a StatusResponse,
     pub(super) findings: &'a Findings,
 }
 
-/// A host's new configuration, before it is validated.
+/// The part of a host's plan that the record does not have.
 struct Draft<'a> {
     host: &'a Host,
     address: SocketAddr,
-    files: ConfigFiles,
+    inventory: Option<String>,
     copied_from: Option<HostId>,
     warnings: Vec<String>,
+}
+
+impl Draft<'_> {
+    fn files(&self, record: &FleetRecord) -> ConfigFiles {
+        let mut files = record.derive(&self.host.name());
+        files.0.extend(self.inventory.clone().map(|text| (INVENTORY_FILE.to_owned(), text)));
+        files
+    }
 }
 
 impl Planner<'_> {
@@ -162,19 +177,34 @@ impl Planner<'_> {
             }
         }
         addresses::check_inventory(&inventory)?;
+
         let hosts = self.hosts.iter().zip(&inventory);
-        let mut drafts =
+        let edited =
             collect_all(hosts.map(|(host, (_, address))| self.draft(host, *address, &inventory)))?;
-        let sites = self.sites()?;
-        let without_front = self.add_balancers(&sites, &mut drafts)?;
-        let mut hosts =
-            collect_all(drafts.into_iter().map(|draft| self.plan_host(draft, &inventory)))?;
+        let (mut drafts, files): (Vec<_>, Vec<_>) = edited.into_iter().unzip();
+        let mut record = self.stored.clone();
+        record.set_hosts(self.hosts.iter().zip(files).map(|(host, files)| host.with_files(files)));
+        record.disables_jobs =
+            self.file.and_then(|file| file.jobs).map_or(record.disables_jobs, |jobs| !jobs);
+        self.edit_sites(&mut record)?;
+        self.choose_ports(&mut record, &mut drafts)?;
+
+        let mut hosts = collect_all(
+            drafts.into_iter().map(|draft| self.plan_host(draft, &record, &inventory)),
+        )?;
+        self.check_unset(&hosts)?;
+        let without_front = record.services.iter().filter(|(_, it)| {
+            it.ports.is_some()
+                && !it.hosts.is_empty()
+                && it.site.iter().all(|site| site.fronts.is_empty())
+        });
+        let without_front = without_front.map(|(name, _)| name.clone()).collect();
         let has_release = |name: &ServiceName| {
             self.status.service(name.as_str()).is_some_and(|it| it.completed.is_some())
         };
         let is_deployed =
             hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
-        let fronts = self.plan_fronts(&sites, &hosts)?;
+        let fronts = self.plan_fronts(&record, &hosts)?;
         for host in &mut hosts {
             (host.openings, host.forbidden_ports) = self.openings(host, &inventory, &fronts);
             host.warnings.extend(self.port_warnings(host, &fronts));
@@ -184,9 +214,11 @@ impl Planner<'_> {
             .filter_map(|it| self.unused_network(&it.host, it.settings.agent.advertise));
         let warnings_to_confirm = networks
             .chain(self.inherited_services_warning(&hosts))
-            .chain(self.https.warnings.clone())
+            .chain(self.sites.iter().flat_map(|it| it.warnings.clone()))
+            .chain(edits::interruptions(&hosts.iter().map(HostPlan::edit).collect::<Vec<_>>()))
             .collect();
         Ok(Plan {
+            record,
             fronts,
             without_front,
             warnings_to_confirm,
@@ -198,17 +230,65 @@ impl Planner<'_> {
         })
     }
 
+    /// Reports a failure at a key of the fleet file, if there is one.
+    fn at_key(&self, key: &[&str], failure: Failure) -> Failure {
+        match self.file {
+            Some(file) => file.refusal(key, &failure.text),
+            None => failure,
+        }
+    }
+
+    /// Refuses an `--unset` that does not remove its key, or that removes a whole service.
+    fn check_unset(&self, plans: &[HostPlan]) -> Result<(), Failure> {
+        for key in &self.args.unset {
+            let has_key = |files: &ConfigFiles| {
+                files.keys().keys().any(|it| format!("{it}.").starts_with(&format!("{key}.")))
+            };
+            for HostPlan { host, after, .. } in plans {
+                if let Some(file) = after.0.keys().find(|file| has_key(&after.only(file))) {
+                    let next = "change a file of your own with `deployinator hosts configure FILE`; the others are needed as they are";
+                    return Err(host.refusal(&format!("{key} is set in {file}"), next));
+                }
+                if !host.facts.files.services().is_subset(&after.services())
+                    || key.ends_with(".user")
+                {
+                    return Err(host.refusal(
+                        &format!("its services need {key}"),
+                        "to remove a service: `deployinator remove SERVICE`",
+                    ));
+                }
+            }
+            if !plans
+                .iter()
+                .any(|plan| has_key(&plan.host.facts.files) || plan.host.facts.is_refresh_due)
+            {
+                return Err(Failure::new(
+                    Exit::Rejected,
+                    format!("no host sets {key}"),
+                    Some("list the settings: `deployinator setup --export`"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Edits a host's files.
     fn draft<'h>(
         &self,
         host: &'h Host,
         address: SocketAddr,
         inventory: &Inventory,
-    ) -> Result<Draft<'h>, Failure> {
-        let mut files = host.facts.files.clone();
+    ) -> Result<(Draft<'h>, ConfigFiles), Failure> {
+        let mut files = if host.is_new() {
+            host.facts.files.clone()
+        } else {
+            self.stored.files_of(&host.name())
+        };
+        files.0.retain(|name, _| !files::is_derived(name));
         let mut warnings = Vec::new();
         let mut copied_from = None;
         if host.is_new() {
-            copied_from = self.add_shared_files(&mut files, &mut warnings);
+            copied_from = self.add_first_files(host, &mut files, &mut warnings);
             let wildcard = self.wildcard(host, address);
             files.0.insert(HOST_FILE.to_owned(), files::host(&host.name(), address, wildcard));
             if wildcard.is_some() && host.requested_address.is_some() {
@@ -219,20 +299,41 @@ impl Planner<'_> {
                 ));
             }
         }
-        if host.is_new() || self.args.hosts.contains(&host.ssh) {
+        if host.is_new() || self.file.is_some() || self.args.hosts.contains(&host.ssh) {
             self.add_services(host, &mut files, &mut warnings)?;
         }
-        if files.0.get(INVENTORY_FILE).map_or(host.is_new(), |text| files::is_unedited(text)) {
-            let expect = self.bootstrap_expect(host, inventory.len());
-            files.0.insert(INVENTORY_FILE.to_owned(), files::inventory(inventory, expect));
+        if let Some(file) = self.file {
+            warnings.extend(file.configure(&host.name(), &mut files, self.stored)?);
         }
-        Ok(Draft { host, address, files, copied_from, warnings })
+        self.args.unset.iter().for_each(|key| settings::unset(&mut files, key));
+        if let Some((name, _)) = files.0.iter().find(|(_, text)| is_withheld(text)) {
+            let next = "list it in the service's `files`, for `deployinator setup --file FILE`";
+            return Err(host.refusal(
+                &format!("it needs {name}, of which neither a host nor this machine has a copy"),
+                next,
+            ));
+        }
+
+        let mut text = host.facts.files.0.get(INVENTORY_FILE).cloned();
+        if text.as_deref().map_or(host.is_new(), files::is_unedited) {
+            text = Some(files::inventory(inventory, self.bootstrap_expect(host, inventory.len())));
+        }
+        Ok((Draft { host, address, inventory: text, copied_from, warnings }, files))
     }
 
-    fn plan_host(&self, draft: Draft<'_>, inventory: &Inventory) -> Result<HostPlan, Failure> {
-        let Draft { host, address, files: after, copied_from, warnings } = draft;
+    fn plan_host(
+        &self,
+        draft: Draft<'_>,
+        record: &FleetRecord,
+        inventory: &Inventory,
+    ) -> Result<HostPlan, Failure> {
+        let after = draft.files(record);
+        let Draft { host, address, copied_from, warnings, .. } = draft;
         let before = &host.facts.files;
         let settings = checks::settings(host, &after, address, inventory.len())?;
+        if self.file.is_some() {
+            self.check_free_ports(host, &after)?;
+        }
         let accounts = checks::missing_accounts(host, &settings)?;
         let warnings = [
             warnings,
@@ -282,44 +383,52 @@ impl Planner<'_> {
         })
     }
 
-    /// Copies the oldest host's files, so that a new host has the roles, balancer and signers that
-    /// the user has added.
-    fn add_shared_files(
+    /// Starts a new host's record. With flags, it is a copy of the oldest host's, which is returned.
+    fn add_first_files(
         &self,
+        host: &Host,
         files: &mut ConfigFiles,
         warnings: &mut Vec<String>,
     ) -> Option<HostId> {
-        let mut existing = self.hosts.iter().filter(|host| !host.is_new());
-        let Some(oldest) = existing.next() else {
-            files
-                .0
-                .entry(FLEET_FILE.to_owned())
-                .or_insert_with(|| files::fleet(self.fleet, &self.record.admin));
-            return None;
-        };
-        // With `--only`, hosts are meant to differ in their services.
-        let copied = |host: &Host, services: &[ServiceName]| {
-            let all = host.facts.files.shared();
-            if self.args.only { all.with_only(services) } else { all }
-        };
-        for (name, text) in copied(oldest, &self.args.service).0 {
-            files.0.entry(name).or_insert(text);
+        let stored = self.stored;
+        let names = || stored.hosts.iter().map(|host| &host.name);
+        let oldest = names().next();
+        let mut first =
+            oldest.map_or_else(|| stored.files.clone(), |it| stored.files_of(it).shared());
+        if self.file.is_some() {
+            first.0.retain(|file, _| {
+                !files::is_attachment(file)
+                    || names().all(|it| stored.files_of(it).0.contains_key(file))
+            });
         }
-        if let Some(other) = existing.find(|other| copied(other, &[]).0 != copied(oldest, &[]).0) {
+        if self.args.only || self.file.is_some() {
+            first = first.with_only(&self.named_services(host));
+        }
+        if first.0.is_empty() {
+            first.0.insert(FLEET_FILE.to_owned(), files::fleet(self.fleet, &self.record.admin));
+        }
+        first.0.append(&mut files.0);
+        *files = first;
+
+        let oldest = oldest.filter(|_| self.file.is_none())?;
+        // With `--only`, hosts are meant to differ in their services.
+        let compared = |name| {
+            let all = stored.files_of(name).shared();
+            if self.args.only { all.with_only(&[]) } else { all }
+        };
+        if let Some(other) = names().find(|other| compared(*other) != compared(oldest)) {
             warnings.push(format!(
-                "it gets the configuration of {}, which differs from that of {}",
-                oldest.name(),
-                other.name()
+                "it gets the configuration of {oldest}, which differs from that of {other}"
             ));
         }
-        Some(oldest.name())
+        Some(oldest.clone())
     }
 
     /// Says which services the new hosts get, if the existing ones run different sets.
     fn inherited_services_warning(&self, plans: &[HostPlan]) -> Option<String> {
         let (new, existing): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.host.is_new());
         let services = |plan: &HostPlan| plan.host.facts.files.services();
-        let oldest = existing.first().filter(|_| !self.args.only)?;
+        let oldest = existing.first().filter(|_| !self.args.only && self.file.is_none())?;
         let other = existing.iter().find(|plan| services(plan) != services(oldest))?;
         let copied = join(new.first()?.settings.services.keys());
         Some(format!(

@@ -40,8 +40,7 @@ pub(super) async fn check(
 
 pub(super) fn without_front(service: &ServiceName) -> Failure {
     let next = format!(
-        "choose a host, and repeat the site's options, such as --directives: \
-         `deployinator setup --service {service} --domain DOMAIN --install`; or do without: \
+        "choose a host: `deployinator setup --service {service} --domain DOMAIN --install`; or do without: \
          `deployinator setup --service {service} --no-domain`"
     );
     let text =

@@ -36,7 +36,7 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
         ));
     }
     if !is_resumed && !args.ssh.dry_run {
-        session.frontend.confirm(&format!("rebuild fleet {} on {}", local.fleet, new.ssh))?;
+        session.confirm(&format!("rebuild fleet {} on {}", local.fleet, new.ssh))?;
         // Reissue the admin's certificate in case it has expired. The user cannot, because `ca
         // renew` needs a host.
         if let Some((_, key)) = certificates::people(local).iter().find(|(name, _)| *name == admin)
@@ -112,14 +112,16 @@ pub(super) async fn finish(
     lines.push(
         "  persistent folders, and any database that ran there: from your own copies".to_owned(),
     );
-    lines.push("  your own host settings: `deployinator hosts configure FILE`".to_owned());
+    if !args.restores_record {
+        lines.push("  your own host settings: `deployinator hosts configure FILE`".to_owned());
+    }
     for service in &status.services {
         let secrets = secrets.iter().find(|it| it.service == service.service);
         lines.extend(service_steps(service, secrets, args).iter().map(|step| format!("  {step}")));
     }
     let mut people = certificates::people(local);
     people.retain(|(name, _)| *name != local.record.admin);
-    if !people.is_empty() {
+    if !people.is_empty() && !args.restores_record {
         lines.push(format!(
             "  the roles of {}, whose certificates still work: `deployinator people add NAME --role deployer`",
             join(people.iter().map(|(name, _)| name))

@@ -8,21 +8,21 @@ use provision::{
     edits::{self, Edit},
     facts::Host,
     files::{self, ConfigFiles},
-    join, unchanged,
+    join,
+    record::Transaction,
+    unchanged,
 };
 
 use crate::{
     args::Configure,
     commands::{
         Context, operator_name,
-        shared::{input, session},
+        shared::{confirm, input, session},
     },
     failure::Failure,
     render::{Done, warn},
 };
 
-/// The keys of a service that Caddy's configuration depends on.
-const SITE_KEYS: [&str; 5] = ["port", "address", "instances", "beside", "balancer"];
 /// The keys of a service that an agent applies when it reloads.
 const AGENT_KEYS: [&str; 13] = [
     "after",
@@ -50,15 +50,21 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
         Done::plain(if args.ssh.dry_run { "hosts configure --dry-run" } else { "hosts configure" });
     let differences = edits::differences(&edits);
     let changed = changed_service_keys(&edits);
-    confirm_reload(&session, &edits, &changed, args).map_err(unchanged)?;
+    let mut transaction = Transaction::open(&session, edits.iter().map(|edit| &edit.host))?;
+    confirm_site_changes(&session, &edits, &transaction.hosts, args).map_err(unchanged)?;
     if args.ssh.dry_run {
         done.details =
             [vec![format!("every host accepts this change of {name}")], differences].concat();
         return context.finish(&session::dry_run(done));
     }
     differences.iter().for_each(|line| session.progress(line));
-    edits::apply(&session, &edits).await?;
-    let closed_ports = match affects_site(&edits, &name, &changed, args) {
+    transaction.apply(&session, &edits).await?;
+
+    let changes_site = match edits.iter().any(|edit| edit.host.facts.files != edit.after) {
+        true => edits.iter().any(|edit| !edit.changed_sites().is_empty()),
+        false => provision::setup::is_update_due(&session).await,
+    };
+    let closed_ports = match changes_site {
         true => provision::setup::update(&mut session, &operator_name(None)).await?,
         false => Vec::new(),
     };
@@ -76,9 +82,7 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
 
 fn file_name(args: &Configure) -> Result<String, Failure> {
     let name = args.file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let is_plain = name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-    if !is_plain || !name.ends_with(".toml") {
+    if !files::is_plain_name(name) {
         let text = format!(
             "{}: the name must end in .toml, and have only letters, digits, `-`, `_` and `.`",
             args.file.display()
@@ -147,14 +151,11 @@ async fn plan(
         let mut after = host.facts.files.clone();
         after.0.remove(name);
         after.0.extend(text.map(|text| (name.to_owned(), text.to_owned())));
-        // Drop a service's HTTPS file if no other file declares the service. Otherwise only its
-        // balancer would remain.
-        for service in after.services() {
-            let mut without = after.clone();
-            without.0.remove(&config::https_file(&service));
-            if !without.services().contains(&service) {
-                after = without;
-            }
+        // Derived files must not be all that is left of a service.
+        let mut own = after.clone();
+        own.0.retain(|name, _| !files::is_derived(name));
+        if own.services() != after.services() {
+            after = after.with_only(&own.service_names());
         }
         check_services(&host, &after, status.as_ref())?;
         Edit::new(host, after, own_name.as_deref())
@@ -216,58 +217,23 @@ fn check_services(
     }
 }
 
-/// Warns of a Caddy reload before any host changes, because the reload cannot be avoided
-/// afterwards.
-fn confirm_reload(
+/// Warns of an interruption or a reload before any host changes, while it can still be avoided.
+fn confirm_site_changes(
     session: &Session,
     edits: &[Edit],
-    changed: &BTreeSet<(String, String)>,
+    hosts: &[Host],
     args: &Configure,
 ) -> Result<(), Failure> {
-    let has_site = |service: &str| {
-        edits.iter().any(|it| it.host.facts.files.0.contains_key(&config::https_file(service)))
-    };
-    let site_changes = changed
-        .iter()
-        .filter(|(service, key)| SITE_KEYS.contains(&key.as_str()) && has_site(service));
-    let services: Vec<&str> = site_changes.map(|(service, _)| service.as_str()).collect();
-    if services.is_empty() {
-        return Ok(());
+    let interruptions = edits::interruptions(edits);
+    interruptions.iter().for_each(|warning| warn(warning));
+    if !interruptions.is_empty() && !args.ssh.dry_run && confirm::may_ask() {
+        confirm::prompt("interrupt the site")?;
     }
-    // Inspect all hosts, because those that run Caddy need not be among the selected ones. An
-    // unreachable host is skipped here, and reported later when the sites are updated.
-    let mut fronts: Vec<_> = session
-        .current_hosts()
-        .iter()
-        .filter_map(|it| session.inspect(&it.ssh, None).ok())
-        .collect();
-    fronts.retain(|host| {
-        host.facts.caddy.sites().any(|site| services.contains(&site.service.as_str()))
-    });
-    provision::caddy::reload::confirm(session, &fronts, !args.ssh.dry_run)
-}
 
-/// Whether Caddy's configuration may need an update. A site key in the file counts even if the
-/// hosts already have it, because an earlier run may have been interrupted before it updated Caddy.
-fn affects_site(
-    edits: &[Edit],
-    name: &str,
-    changed: &BTreeSet<(String, String)>,
-    args: &Configure,
-) -> bool {
-    edits.iter().any(|Edit { host, after, .. }| {
-        let files = &host.facts.files;
-        let mut with_site =
-            files.services().into_iter().filter(|it| files.0.contains_key(&config::https_file(it)));
-        with_site.any(|service| {
-            let is_set = |key: &&str| after.only(name).value(&["service", &service, key]).is_some();
-            let is_changed = |key: &&str| changed.contains(&(service.clone(), (*key).to_owned()));
-            // An interrupted run may have removed the file already, so assume that it had site
-            // keys.
-            (args.remove && args.filter.hosts.is_empty())
-                || SITE_KEYS.iter().any(|key| is_set(key) || is_changed(key))
-        })
-    })
+    let sites: BTreeSet<_> = edits.iter().flat_map(Edit::changed_sites).collect();
+    let fronts =
+        hosts.iter().filter(|host| sites.iter().any(|it| host.facts.caddy.site(it).is_some()));
+    provision::caddy::reload::confirm(session, fronts, !args.ssh.dry_run)
 }
 
 /// The changed settings, as pairs of a service and the first segment of the key.

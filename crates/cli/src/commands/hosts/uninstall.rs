@@ -58,6 +58,10 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
         warn(&text);
         confirm::prompt(&action)?;
     }
+    if !is_whole_fleet {
+        // In a fleet of an earlier release, these hosts may have the only copy of a site.
+        provision::edits::apply(&session, &[]).await?;
+    }
     if is_whole_fleet && session.members.is_ok() {
         stop_services(context, &session, args).await?;
     }

@@ -15,6 +15,7 @@ use provision::{
     edits::{self, Edit},
     facts::Host,
     join,
+    record::Transaction,
 };
 
 use super::plan::Plan;
@@ -32,6 +33,7 @@ use crate::{
 
 pub(super) struct ManagedHosts {
     session: Session,
+    transaction: Transaction,
     /// One for each selected host.
     edits: Vec<Edit>,
     /// The services that have a Caddy site, with their domains.
@@ -55,6 +57,7 @@ impl ManagedHosts {
         // Inspect all hosts, not only the selected ones, because any host may run Caddy for the
         // service.
         let mut hosts = session.select(&[])?;
+        let transaction = Transaction::open(&session, &hosts)?;
         let sites = hosts.iter().flat_map(|host| host.facts.caddy.sites());
         let sites = sites.filter(|site| plan.has_service(site.service.as_str()));
         let sites: BTreeSet<_> = sites.map(|site| (site.service, join(&site.domains))).collect();
@@ -77,7 +80,7 @@ impl ManagedHosts {
         hosts.retain(|host| plan.has_host(host.name().as_str()));
         let edits = collect_all(hosts.into_iter().map(|host| without_services(host, plan)))?;
         edits::check(&session, &edits)?;
-        Ok(Some(Self { session, edits, sites, reloads_caddy, hosts_losing_caddy }))
+        Ok(Some(Self { session, transaction, edits, sites, reloads_caddy, hosts_losing_caddy }))
     }
 
     pub(super) fn effects(&self, plan: &Plan<'_>) -> Vec<String> {
@@ -87,6 +90,13 @@ impl ManagedHosts {
                 format!("Caddy stops serving {domains}, and its access log is deleted")
             })
             .collect();
+        for name in plan.args.services.iter().filter(|name| plan.leaves_fleet(name)) {
+            let site = self.transaction.record.services.get(name).and_then(|it| it.site.as_ref());
+            if site.is_some_and(|site| site.options.features.has_directives) {
+                let fate = if plan.args.delete_data { "deleted" } else { "kept for its next site" };
+                effects.push(format!("the directives of {name} are {fate}"));
+            }
+        }
         if self.reloads_caddy {
             effects.push("Caddy reloads, which closes the WebSockets of all its sites".to_owned());
         }
@@ -125,6 +135,7 @@ impl ManagedHosts {
         plan: &Plan<'_>,
         by: &Operator,
     ) -> Result<(), Failure> {
+        self.transaction.begin(&self.session)?;
         let timeout = Some(plan.args.timeout);
         let leaving: Vec<ServiceName> =
             plan.args.services.iter().filter(|it| plan.leaves_fleet(it)).cloned().collect();
@@ -155,7 +166,7 @@ impl ManagedHosts {
                 let draining = |status: &_| hosts::pending(status, &host, &declared, Goal::Out);
                 wait::until(context, host.as_str(), timeout, draining).await?;
             }
-            edits::apply(&self.session, std::slice::from_ref(edit)).await?;
+            edits::write(&self.session, std::slice::from_ref(edit)).await?;
             let pending = |service: ServiceName| Pending {
                 host: host.to_string(),
                 service: service.to_string(),
@@ -166,10 +177,30 @@ impl ManagedHosts {
             };
             wait::until(context, host.as_str(), timeout, loading).await?;
         }
+
+        self.transaction.edit(&self.edits);
+        // This includes a service whose hosts were lost.
+        let services = self.transaction.record.services.iter_mut();
+        services
+            .filter(|(name, it)| leaving.contains(name) && it.hosts.is_empty())
+            .for_each(|(_, it)| it.remove());
+        self.transaction.commit(&self.session)?;
         if self.reloads_caddy {
-            let updated =
-                provision::setup::update_without(&mut self.session, Some(leaving), &by.name).await;
+            let updated = provision::setup::update_without(
+                &mut self.session,
+                Some(leaving.clone()),
+                &by.name,
+            )
+            .await;
             updated.map_err(|failure| Failure { next: None, ..failure })?;
+        }
+        if plan.args.delete_data {
+            let mut transaction = Transaction::open(&self.session, [])?;
+            transaction
+                .record
+                .services
+                .retain(|name, it| !(leaving.contains(name) && it.is_removed()));
+            transaction.apply(&self.session, &[]).await?;
         }
         Ok(())
     }

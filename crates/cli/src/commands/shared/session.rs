@@ -16,7 +16,7 @@ use crate::{
     commands::Context,
     credentials::{TlsSource, login},
     failure::Failure,
-    render::{Done, Printer, ProgressMeter, set_fleet_options, warn},
+    render::{self, Done, Printer, ProgressMeter, set_fleet_options, warn},
 };
 
 /// Opens a fleet, which may be new.
@@ -60,13 +60,36 @@ pub(crate) async fn existing(
     Ok(session)
 }
 
+/// Opens a fleet with its progress on standard error, because standard output gets a file.
+pub(crate) async fn for_export(context: &Context, args: &SshArgs) -> Result<Session, Failure> {
+    let options = &context.options;
+    check_options(options)?;
+    let hint = "otherwise the tool that installed the hosts describes them";
+    let local = LocalState::open_existing(
+        connection::saved_fleets()?,
+        options.fleet.as_deref(),
+        false,
+        hint,
+    )?;
+    start_with(Terminal(None), options, args, local)?.with_cluster().await
+}
+
 fn start(options: &GlobalOptions, args: &SshArgs, local: LocalState) -> Result<Session, Failure> {
+    let printer = Printer::new(options.output, options.color);
+    start_with(Terminal(Some(printer.into())), options, args, local)
+}
+
+fn start_with(
+    terminal: Terminal,
+    options: &GlobalOptions,
+    args: &SshArgs,
+    local: LocalState,
+) -> Result<Session, Failure> {
     let agents = args::agents_from_option::<api::Address>(&options.agents)
         .map_err(connection::invalid_agents)?;
     if !local.is_default()? {
         set_fleet_options(format!("--fleet {}", local.fleet));
     }
-    let terminal = Terminal(RefCell::new(Printer::new(options.output, options.color)));
     Session::new(Box::new(terminal), local, args, agents.iter().map(ToString::to_string).collect())
 }
 
@@ -103,12 +126,15 @@ pub(crate) fn dry_run(done: Done) -> Done {
     done.line("nothing was changed (dry run)").next("run the same command without --dry-run")
 }
 
-struct Terminal(RefCell<Printer>);
+struct Terminal(Option<RefCell<Printer>>);
 
 #[ports::async_trait(?Send)]
 impl Frontend for Terminal {
     fn progress(&self, text: &str) {
-        self.0.borrow_mut().progress(text);
+        match &self.0 {
+            Some(printer) => printer.borrow_mut().progress(text),
+            None => render::to_stderr(text),
+        }
     }
 
     fn warn(&self, text: &str) {
@@ -124,6 +150,14 @@ impl Frontend for Terminal {
 
     fn confirm(&self, action: &str) -> Result<(), Failure> {
         if confirm::may_ask() { confirm::prompt(action) } else { Ok(()) }
+    }
+
+    fn is_interactive(&self) -> bool {
+        confirm::may_ask()
+    }
+
+    fn policy_text(&self, policy: &api::v1::Policy) -> String {
+        render::policy_file(policy)
     }
 
     async fn client(&self, agents: &[String], tls: &str) -> Result<Client, Failure> {

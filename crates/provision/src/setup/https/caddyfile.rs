@@ -65,6 +65,18 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
     )
 }
 
+/// Whether two site files differ only in refinements that earlier releases lack. Those wait for the
+/// site's next reload, because a reload closes connections.
+pub(super) fn is_equivalent(old: &str, new: &str) -> bool {
+    const REFINEMENTS: [&str; 6] =
+        ["# Keep", "@small", "vars @small", "request_header Host (?i)", "@large", "respond @large"];
+    let is_essential = |line: &&str| {
+        !line.starts_with("@failed") && !REFINEMENTS.iter().any(|it| line.starts_with(it))
+    };
+    let [old, new] = [old, new].map(|text| text.lines().map(str::trim).filter(is_essential));
+    old.eq(new)
+}
+
 fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
     let Some(Backend { check, .. }) = backends.first() else { return "\terror 503".to_owned() };
     let mut upstreams = Vec::new();

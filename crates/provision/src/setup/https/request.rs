@@ -11,7 +11,8 @@ use crate::{
     Session,
     facts::Host,
     join,
-    options::{DEFAULT_ACME, Domain, Setup},
+    options::{DEFAULT_ACME, Domain, Https, Setup},
+    record::FleetRecord,
     resolve,
 };
 
@@ -19,10 +20,14 @@ use crate::{
 /// host transfers them.
 const FILE_LIMIT_BYTES: usize = 1 << 20;
 
-#[derive(Debug, Default)]
+/// A change of one service's site, from flags or from a fleet file.
+#[derive(Debug)]
 pub(in crate::setup) struct SiteRequest {
-    /// The service that `--port` and the HTTPS options are about.
-    pub(in crate::setup) service: Option<ServiceName>,
+    pub(in crate::setup) service: ServiceName,
+    pub(in crate::setup) options: Https,
+    pub(in crate::setup) port: Option<u16>,
+    pub(in crate::setup) beside: Option<u16>,
+    pub(in crate::setup) check: Option<u16>,
     /// The hosts that `--domain` or `--front` asks to serve the site.
     pub(in crate::setup) fronts: Vec<HostId>,
     /// Warnings about visitors who may still reach a host of `--no-front`.
@@ -33,18 +38,60 @@ pub(in crate::setup) struct SiteRequest {
 }
 
 impl SiteRequest {
+    pub(in crate::setup) fn new(service: ServiceName) -> Self {
+        Self {
+            service,
+            options: Https::default(),
+            port: None,
+            beside: None,
+            check: None,
+            fronts: Vec::new(),
+            warnings: Vec::new(),
+            page: None,
+            acme_root: None,
+            directives: None,
+        }
+    }
+
+    /// The request of `--port` and the HTTPS options, if there are any.
+    pub(in crate::setup) fn from_flags(
+        args: &Setup,
+        record: &FleetRecord,
+    ) -> Result<Option<Self>, Failure> {
+        let options = &args.https;
+        let is_needed = !options.domains.is_empty()
+            || !options.fronts.is_empty()
+            || !options.dropped_fronts.is_empty()
+            || options.no_domain
+            || options.maintenance_page.is_some()
+            || !options.features.is_empty()
+            || args.port.is_some();
+        if !is_needed {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            options: options.clone(),
+            port: args.port,
+            page: options.maintenance_page.as_deref().map(read).transpose()?,
+            directives: options.features.directives.as_deref().map(read).transpose()?,
+            acme_root: options.acme_root.as_deref().map(read).transpose()?,
+            ..Self::new(service(args, record)?)
+        }))
+    }
+
+    /// Checks the request, and chooses the front hosts. `added` are the service's new hosts.
     pub(in crate::setup) async fn prepare(
+        &mut self,
         session: &Session,
         args: &Setup,
         hosts: &[Host],
-    ) -> Result<Self, Failure> {
-        let options = &args.https;
-        let page = options.maintenance_page.as_deref().map(read).transpose()?;
-        let directives = options.features.directives.as_deref().map(read).transpose()?;
+        record: &FleetRecord,
+        added: &[HostId],
+    ) -> Result<(), Failure> {
+        let Self { service, options, directives, acme_root, .. } = &*self;
         if let Some(cause) = directives.as_deref().and_then(config::lookalikes::odd_space) {
-            session.warn(&format!("--directives: {cause}"));
+            session.warn(&format!("the directives of {service}: {cause}"));
         }
-        let acme_root = options.acme_root.as_deref().map(read).transpose()?;
         if acme_root
             .as_ref()
             .is_some_and(|pem| tls::Expiry::of_pem(pem).is_none() || pem.contains("PRIVATE KEY"))
@@ -56,25 +103,17 @@ impl SiteRequest {
                 Some("name the root certificate of the ACME server"),
             ));
         }
-        let is_requested = !options.domains.is_empty() || !options.fronts.is_empty();
-        let is_needed = is_requested
-            || !options.dropped_fronts.is_empty()
-            || options.no_domain
-            || page.is_some()
-            || !options.features.is_empty()
-            || args.port.is_some();
-        let service = is_needed.then(|| service(args, hosts)).transpose()?;
-        let mut fronts = Vec::new();
-        let mut warnings = Vec::new();
-        if let Some(service) = &service {
-            check_front_options(args, hosts, service)?;
-            confirm_default_ca(session, args, hosts, service)?;
-            warnings = check_dropped_fronts(session, args, hosts, service).await?;
-            if is_requested {
-                fronts = choose_fronts(session, args, hosts, service).await?;
-            }
+
+        check_front_options(options, hosts, record, service)?;
+        if args.file.is_none() {
+            confirm_default_ca(session, args, record, service)?;
         }
-        Ok(Self { service, fronts, warnings, page, acme_root, directives })
+        let warnings = check_dropped_fronts(session, args, hosts, service).await?;
+        if !options.domains.is_empty() || !options.fronts.is_empty() {
+            self.fronts = choose_fronts(session, self, hosts, record, added).await?;
+        }
+        self.warnings = warnings;
+        Ok(())
     }
 }
 
@@ -83,16 +122,16 @@ impl SiteRequest {
 fn confirm_default_ca(
     session: &Session,
     args: &Setup,
-    hosts: &[Host],
+    record: &FleetRecord,
     service: &ServiceName,
 ) -> Result<(), Failure> {
-    let sites = || hosts.iter().flat_map(|host| host.facts.caddy.sites());
-    let is_new = !args.https.domains.is_empty() && sites().all(|site| site.service != *service);
+    let mut sites = record.served_sites().map(|site| &site.options);
+    let is_new = !args.https.domains.is_empty() && record.site(service).is_none();
     if !is_new || args.https.acme_directory.is_some() {
         return Ok(());
     }
     let Some((directory, other)) =
-        sites().find_map(|site| Some((site.acme_directory.clone()?, site)))
+        sites.find_map(|site| Some((site.acme_directory.clone()?, site)))
     else {
         return Ok(());
     };
@@ -101,7 +140,7 @@ fn confirm_default_ca(
         "{service} gets its certificate from Let's Encrypt, unlike {}. For the same CA, add `--acme-directory {directory}{root}`",
         other.service
     ));
-    if args.ssh.dry_run { Ok(()) } else { session.frontend.confirm("use Let's Encrypt") }
+    if args.ssh.dry_run { Ok(()) } else { session.confirm("use Let's Encrypt") }
 }
 
 fn read(file: &Path) -> Result<String, Failure> {
@@ -121,25 +160,33 @@ fn read(file: &Path) -> Result<String, Failure> {
 }
 
 /// The service of `--service`, or else the only one that has a site, or the only one of the fleet.
-fn service(args: &Setup, hosts: &[Host]) -> Result<ServiceName, Failure> {
-    let mut candidates: BTreeSet<ServiceName> = args.service.iter().cloned().collect();
-    // With `--domain` but no `--service`, do not default to the service that has a site: that would
-    // replace its domain.
-    if candidates.is_empty() && args.https.domains.is_empty() {
-        candidates.extend(
-            hosts.iter().flat_map(|host| host.facts.caddy.sites()).map(|site| site.service),
-        );
+fn service(args: &Setup, record: &FleetRecord) -> Result<ServiceName, Failure> {
+    let mut candidates: BTreeSet<&ServiceName> = args.service.iter().collect();
+    if candidates.is_empty() {
+        // With another `--domain`, that default would replace the site's domain.
+        let domains = &args.https.domains;
+        let is_meant = |name: &&ServiceName| {
+            record
+                .site(name)
+                .is_some_and(|site| domains.is_empty() || site.options.domains == *domains)
+        };
+        candidates.extend(record.services.keys().filter(is_meant));
     }
     if candidates.is_empty() {
         candidates.extend(
-            hosts
-                .iter()
-                .flat_map(|host| host.facts.files.services())
-                .filter_map(|it| it.parse().ok()),
+            record.services.iter().filter(|(_, it)| !it.hosts.is_empty()).map(|(name, _)| name),
         );
     }
+    let has_port = |name: &&ServiceName| args.project.get(*name).is_some_and(Option::is_some);
+    if !args.service.is_empty()
+        && candidates.iter().all(|it| args.project.contains_key(*it))
+        && candidates.iter().any(has_port)
+    {
+        candidates.retain(has_port);
+    }
+
     match candidates.first().filter(|_| candidates.len() == 1) {
-        Some(only) => Ok(only.clone()),
+        Some(&only) => Ok(only.clone()),
         None => {
             let text = format!(
                 "--port and the HTTPS options are for one service, of these: {}",
@@ -150,10 +197,13 @@ fn service(args: &Setup, hosts: &[Host]) -> Result<ServiceName, Failure> {
     }
 }
 
-fn check_front_options(args: &Setup, hosts: &[Host], service: &ServiceName) -> Result<(), Failure> {
-    let options = &args.https;
-    let has_domain = !options.domains.is_empty()
-        || hosts.iter().any(|host| host.facts.caddy.site(service).is_some());
+fn check_front_options(
+    options: &Https,
+    hosts: &[Host],
+    record: &FleetRecord,
+    service: &ServiceName,
+) -> Result<(), Failure> {
+    let has_domain = !options.domains.is_empty() || record.site(service).is_some();
     for (flag, names) in [("--front", &options.fronts), ("--no-front", &options.dropped_fronts)] {
         if let Some(name) = names.iter().find(|name| hosts.iter().all(|host| host.name() != **name))
         {
@@ -191,13 +241,13 @@ async fn check_dropped_fronts(
 
 async fn choose_fronts(
     session: &Session,
-    args: &Setup,
+    SiteRequest { service, options, .. }: &SiteRequest,
     hosts: &[Host],
-    service: &ServiceName,
+    record: &FleetRecord,
+    added: &[HostId],
 ) -> Result<Vec<HostId>, Failure> {
-    let options = &args.https;
-    let earlier = hosts.iter().find_map(|host| host.facts.caddy.site(service));
-    let domains = options.domains_or(earlier.as_ref());
+    let earlier = record.site(service).map(|site| &site.options);
+    let domains = options.domains_or(earlier);
     let mut resolved = Vec::new();
     for domain in &domains {
         resolved.push((domain, resolve(&domain.to_string()).await));
@@ -213,7 +263,8 @@ async fn choose_fronts(
         candidates.push((host, session.addresses(host).await));
     }
     let is_front = |host: &Host| {
-        host.facts.caddy.site(service).is_some() || options.fronts.contains(&host.name())
+        record.site(service).is_some_and(|site| site.fronts.contains(&host.name()))
+            || options.fronts.contains(&host.name())
     };
     let mut fronts: Vec<_> = candidates.iter().filter(|(host, _)| is_front(host)).collect();
     if fronts.is_empty() {
@@ -221,7 +272,7 @@ async fn choose_fronts(
         let best = candidates.iter().min_by_key(|(host, addresses)| {
             let is_target = resolved.iter().any(|(_, found)| !found.is_disjoint(addresses));
             let runs_it = host.facts.files.services().contains(service.as_str())
-                || args.hosts.contains(&host.ssh);
+                || added.contains(&host.name());
             (!is_target, !runs_it)
         });
         fronts.push(best.ok_or_else(|| {
@@ -230,7 +281,7 @@ async fn choose_fronts(
     }
     let names: Vec<HostId> = fronts.iter().map(|(host, _)| host.name()).collect();
     let addresses = fronts.iter().flat_map(|(_, addresses)| addresses).copied().collect();
-    let earlier = || earlier?.acme_directory;
+    let earlier = || earlier?.acme_directory.clone();
     let has_own_ca =
         options.acme_directory.clone().or_else(earlier).is_some_and(|it| it != DEFAULT_ACME);
     for (domain, found) in &resolved {

@@ -48,7 +48,8 @@ impl Planner<'_> {
                 CHOOSE_ADDRESSES,
             ));
         }
-        let port = self.args.agent_port;
+        let stated = self.file.and_then(|file| file.hosts.get(&host.name())?.agent_port);
+        let port = stated.map_or(self.args.agent_port, u16::from);
         if facts.ports_in_use.contains(&port) {
             return Err(host.refusal(
                 &format!("port {port} is in use"),

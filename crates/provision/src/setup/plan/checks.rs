@@ -120,8 +120,10 @@ pub(super) fn missing_accounts(
     settings: &Settings,
 ) -> Result<BTreeSet<String>, Failure> {
     let facts = &host.facts;
-    let users =
-        added_services(host, settings).filter_map(|(_, service)| service.programs.user.clone());
+    let users = settings.services.iter().filter_map(|(name, service)| {
+        let old = facts.files.service_value(name, &["user"]).filter(|_| !host.is_new());
+        service.programs.user.clone().filter(|user| old != Some(user.as_str().into()))
+    });
     let missing: BTreeSet<_> = users
         .filter(|user| !facts.accounts.contains_key(user) && user.parse::<u32>().is_err())
         .collect();

@@ -1,57 +1,171 @@
-//! Decides which hosts run Caddy for a site.
+//! Derives Caddy's sites on each front host from the record.
 
-use std::net::SocketAddr;
+use std::{collections::BTreeSet, net::SocketAddr};
 
-use api::{Exit, Failure};
+use api::Failure;
+use config::Service;
 use model::{HostId, ServiceName};
 
-use super::{Host, HostPlan, Planner, sites::DesiredSite};
+use super::{Host, HostPlan, Planner, ports::check_of, sites::FRONT_LIMIT};
 use crate::{
-    join,
-    setup::https::{HTTP_PORT, Peer},
+    caddy::Site,
+    record::{FleetRecord, SiteRecord},
+    setup::https::{Backend, Front, FrontSite, HTTP_PORT, Peer, preflight},
 };
 
-/// Each front host needs its own certificate, and Let's Encrypt issues five a week for a name. A
-/// limit of three leaves two for replacing hosts.
-pub(super) const FRONT_LIMIT: usize = 3;
-
 impl Planner<'_> {
-    /// The front hosts of a site after `--front` and `--no-front`.
-    pub(super) fn front_hosts(&self, service: &ServiceName) -> Result<Vec<&Host>, Failure> {
-        let hosts =
-            self.hosts.iter().filter(|host| !self.args.https.dropped_fronts.contains(&host.name()));
-        let (mut fronts, mut added): (Vec<_>, Vec<_>) =
-            hosts.partition(|host| host.facts.caddy.site(service).is_some());
-        added.retain(|host| self.https.fronts.contains(&host.name()));
-        fronts.extend(&added);
-        if fronts.len() > FRONT_LIMIT && !added.is_empty() && !self.args.https.may_be_move() {
-            let text = format!(
-                "{service} would have the front hosts {}. The limit is {FRONT_LIMIT}, because each needs its own \
-                 certificate, and Let's Encrypt issues five a week",
-                join(fronts.iter().map(|host| host.name()))
-            );
-            return Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some("name fewer, or drop one: `--no-front NAME`"),
+    pub(super) fn plan_fronts(
+        &self,
+        record: &FleetRecord,
+        plans: &[HostPlan],
+    ) -> Result<Vec<Front>, Failure> {
+        let mut fronts = Vec::new();
+        for host in self.hosts {
+            let name = host.name();
+            let own = record
+                .served_sites()
+                .filter(|site| site.fronts.contains(&name))
+                .map(|site| self.plan_site(site, &name, plans));
+            let mut front =
+                Front { host: host.clone(), sites: own.collect(), warnings: Vec::new() };
+            // The directives may restrict access, so the site must not be written without them.
+            if let Some(FrontSite { site, .. }) = front
+                .sites
+                .iter()
+                .find(|it| it.site.features.has_directives && it.directives.is_none())
+            {
+                let next = format!(
+                    "pass them again: `deployinator setup --service {} --directives FILE`",
+                    site.service
+                );
+                return Err(host.refusal(&format!("{} is missing", site.directives_file()), &next));
+            }
+            if front.is_requested() {
+                front.warnings = preflight::check(&front, self.args.https.install)?;
+            }
+            if front.sites.iter().any(|it| it.is_requested && it.peers.len() >= FRONT_LIMIT) {
+                let text = "more than three front hosts can exceed Let's Encrypt's limits; drop one with `--no-front NAME`";
+                front.warnings.push(text.to_owned());
+            }
+            if front
+                .sites
+                .iter()
+                .any(|it| it.is_requested || self.is_fast_requested(&it.site.service))
+            {
+                front.warnings.extend(preflight::logged_checks(&front));
+            }
+            front
+                .warnings
+                .extend(front.sites.iter().filter_map(|site| self.directives_warning(site)));
+            let caddy = &host.facts.caddy;
+            if !front.sites.is_empty() || caddy.sites().next().is_some() || caddy.is_reload_due {
+                fronts.push(front);
+            }
+        }
+        // Configure old versions of Caddy first, because they are the likeliest to reject a
+        // directive.
+        fronts.sort_by_key(|front| front.host.facts.caddy.is_recent());
+        // New front hosts go last: each requests its certificate at once, so the others must
+        // already forward challenges.
+        fronts.sort_by_key(|front| front.sites.iter().any(|site| front.adds_site(site)));
+        Ok(fronts)
+    }
+
+    fn directives_warning(&self, planned: &FrontSite) -> Option<String> {
+        let service = &planned.site.service;
+        if self.stored.site(service).is_some() || self.request(service)?.directives.is_some() {
+            return None;
+        }
+        if planned.directives.is_some() {
+            return Some(format!(
+                "{service} gets the directives of its former site; `--disable directives` removes them"
             ));
         }
-        Ok(fronts)
+        // Its front host was lost before the fleet had a record.
+        (!planned.is_new).then(|| {
+            format!(
+                "no host has the earlier options of the site of {service}. If it had directives, such as a password, \
+                 pass them again: `deployinator setup --service {service} --directives FILE`"
+            )
+        })
+    }
+
+    fn plan_site(&self, site: &SiteRecord, front: &HostId, plans: &[HostPlan]) -> FrontSite {
+        let name = &site.options.service;
+        let backends: Vec<Backend> =
+            plans.iter().filter_map(|plan| self.backend(name, plan)).collect();
+        let ports: BTreeSet<u16> =
+            backends.iter().flat_map(|it| it.ports.iter().copied()).collect();
+        FrontSite {
+            site: Site { ports: ports.into_iter().collect(), ..site.options.clone() },
+            page: site.page.clone(),
+            acme_root: site.acme_root.clone(),
+            directives: site.directives.clone(),
+            is_requested: self.request(name).is_some_and(|it| it.fronts.contains(front)),
+            peers: peers(site, front, plans),
+            is_new: self.is_new_site(name),
+            backends,
+        }
+    }
+
+    fn backend(
+        &self,
+        name: &ServiceName,
+        HostPlan { host, settings, .. }: &HostPlan,
+    ) -> Option<Backend> {
+        let served = self.served_ports(name);
+        let service = settings.services.get(name)?;
+        let mut ports = self.ports(name, service);
+        let before = host
+            .facts
+            .files
+            .settings()
+            .ok()
+            .and_then(|it| Some(self.ports(name, it.services.get(name)?)));
+        let others = settings.services.iter().filter(|(other, _)| *other != name);
+        let others: Vec<u16> =
+            others.flat_map(|(other, service)| self.ports(other, service)).collect();
+        // Keep a previous port that may still serve. With `beside`, even an idle one may:
+        // releases alternate ports.
+        let may_serve =
+            |port: &u16| service.beside.is_some() || host.facts.ports_in_use.contains(port);
+        for old_port in before.iter().flat_map(|before| before.iter().chain(&served)) {
+            if may_serve(old_port) && !ports.contains(old_port) && !others.contains(old_port) {
+                ports.push(*old_port);
+            }
+        }
+        ports.sort_unstable();
+        let has_beside = |host: &Host| host.facts.files.service_value(name, &["beside"]).is_some();
+        let optional = match self.hosts.iter().any(has_beside) {
+            true => Vec::new(),
+            false => {
+                let first = self.ports(name, &Service { beside: None, ..service.clone() });
+                self.ports(name, service).split_off(first.len())
+            }
+        };
+        Some(Backend {
+            host: host.name(),
+            ip: service.address.ip(),
+            ports,
+            optional,
+            ssh: host.ssh.clone(),
+            is_new: before.is_none(),
+            check: check_of(service)?.clone(),
+        })
     }
 }
 
 /// The hosts to which `front` forwards the site's ACME challenges.
-pub(super) fn peers(wanted: &DesiredSite<'_>, front: &HostId, plans: &[HostPlan]) -> Vec<Peer> {
-    if !wanted.site.forwards_challenges {
+fn peers(site: &SiteRecord, front: &HostId, plans: &[HostPlan]) -> Vec<Peer> {
+    if !site.options.forwards_challenges {
         return Vec::new();
     }
-    let is_peer =
-        |name: HostId| name != *front && wanted.fronts.iter().any(|host| host.name() == name);
+    let is_peer = |name: HostId| name != *front && site.fronts.contains(&name);
     let peer = |HostPlan { host, settings, .. }: &HostPlan| Peer {
         host: host.name(),
         address: SocketAddr::new(settings.agent.advertise.ip(), HTTP_PORT),
         ssh: host.ssh.clone(),
-        is_new: host.facts.caddy.site(&wanted.site.service).is_none(),
+        is_new: host.facts.caddy.site(&site.options.service).is_none(),
         is_listening: host.facts.caddy.sites().next().is_some()
             && !host.facts.caddy.web_servers.is_empty(),
     };

@@ -8,24 +8,9 @@ use model::{Policy, ServiceName, fleet::since};
 use super::{HostPlan, Planner};
 use crate::facts::version_number;
 
-/// The health check interval for every ten hosts. It grows with the fleet, because Caddy checks
-/// each port of each host.
-const FAST_INTERVAL_MS: usize = 200;
-
 /// Whether an agent with this `--version` knows `beside_fallback` and `after_canary`.
 pub(in crate::setup) fn supports_fast_rollouts(version: &str) -> bool {
     version_number(version).is_none_or(|number| number >= [0, 5, 0])
-}
-
-/// The TOML keys of a site's balancer that set the interval and thresholds of its health checks.
-pub(super) fn check_keys(is_fast: bool, hosts: usize) -> String {
-    match is_fast {
-        true => format!(
-            r#"interval = "{}ms", fall = 1, rise = 1"#,
-            FAST_INTERVAL_MS * hosts.div_ceil(10)
-        ),
-        false => r#"interval = "2s", fall = 2, rise = 2"#.to_owned(),
-    }
 }
 
 impl Planner<'_> {
@@ -40,11 +25,8 @@ impl Planner<'_> {
         self.args.fast && self.args.service.contains(service)
     }
 
-    /// Whether the service gets its first site: no host has the file that configures the site's
-    /// balancer.
     pub(super) fn is_new_site(&self, service: &ServiceName) -> bool {
-        let file = config::https_file(service.as_str());
-        self.hosts.iter().all(|host| !host.facts.files.0.contains_key(&file))
+        self.stored.services.get(service).is_none_or(|it| it.ports.is_none())
     }
 
     /// New sites, new workers, and the services of `--fast`.
@@ -83,16 +65,13 @@ impl Planner<'_> {
 
         let services = plans.iter().flat_map(|plan| &plan.settings.services);
         let new = services.filter(|(name, service)| {
-            let gets_site =
-                !self.https.fronts.is_empty() && self.https.service.as_ref() == Some(name);
+            let gets_site = self.request(name).is_some_and(|it| !it.fronts.is_empty());
             let has_own_policy = self
                 .status
                 .service(name.as_str())
                 .is_some_and(|it| it.effective_policy() != Policy::default().into());
             let is_known = self.status.service(name.as_str()).is_some()
-                || self.hosts.iter().any(|host| {
-                    !host.is_new() && host.facts.files.services().contains(name.as_str())
-                });
+                || self.stored.services.get(name).is_some_and(|it| !it.is_removed());
             (gets_site && self.is_new_site(name) && !has_own_policy)
                 || (!is_known && service.port().is_none())
         });

@@ -1,4 +1,4 @@
-//! Adds the services named with `--service` to a host's files.
+//! Adds the services of `--service`, or of a fleet file, to a host's files.
 
 use api::Failure;
 use model::ServiceName;
@@ -7,17 +7,25 @@ use toml::Value;
 use super::{Host, Planner};
 use crate::{
     files::{self, CONFIG_DIR, ConfigFiles},
+    fleet_file::settings,
     options::Setup,
 };
 
 impl Planner<'_> {
+    pub(super) fn named_services(&self, host: &Host) -> Vec<ServiceName> {
+        match self.file {
+            Some(file) => file.services_of(&host.name()),
+            None => self.args.service.clone(),
+        }
+    }
+
     pub(super) fn add_services(
         &self,
         host: &Host,
         files: &mut ConfigFiles,
         warnings: &mut Vec<String>,
     ) -> Result<(), Failure> {
-        for name in &self.args.service {
+        for name in &self.named_services(host) {
             self.add_service(host, name, files)?;
         }
         let is_unnamed = |name: &String| {
@@ -39,13 +47,16 @@ impl Planner<'_> {
             host.is_new() || self.args.hosts.is_empty() || self.args.hosts.contains(&host.ssh);
         let declared = files.services();
         let mut warnings = Vec::new();
-        let services = if self.args.service.is_empty() {
-            self.https.service.as_slice()
-        } else {
-            &self.args.service
-        };
-        for name in services.iter().filter(|name| is_named && declared.contains(name.as_str())) {
-            for (option, keys, requested) in self.options() {
+        let of_sites =
+            self.sites.iter().map(|it| &it.service).filter(|_| self.args.service.is_empty());
+        for name in self
+            .args
+            .service
+            .iter()
+            .chain(of_sites)
+            .filter(|name| is_named && declared.contains(name.as_str()))
+        {
+            for (option, keys, requested) in self.options(name) {
                 let path = [&["service", name.as_str()], keys].concat();
                 if files.value(&path).as_ref() != Some(&requested) {
                     warnings.push(format!(
@@ -65,24 +76,30 @@ impl Planner<'_> {
         name: &ServiceName,
         files: &mut ConfigFiles,
     ) -> Result<(), Failure> {
-        let Setup { port, probe, user, .. } = self.args;
+        let Setup { probe, user, .. } = self.args;
         let value = |keys: &[&str]| files.value(&[&["service", name.as_str()], keys].concat());
         // On a new host, a user-provided file that sets no account supplements the generated
         // service file.
         let is_partial = host.is_new()
             && host.facts.files.value(&["service", name.as_str()]).is_some()
             && value(&["user"]).is_none();
-        if value(&[]).is_none() || is_partial {
+        let is_missing = value(&[]).is_none() || is_partial;
+        if is_missing && self.stored.services.get(name).is_some_and(|it| !it.is_removed()) {
+            self.add_recorded_service(name, files);
+        } else if is_missing {
             // A domain's balancer checks the port anyway, so a TCP probe would only override the
             // release's better one.
             let default = self.args.https.domains.is_empty().then_some(files::Probe::Tcp);
             let probe = probe.as_deref().map(files::Probe::Http).or(default);
-            let generated =
-                || files::service(name, user.as_deref().unwrap_or(name.as_str()), *port, probe);
-            files
-                .0
-                .entry(files::service_file(name))
-                .or_insert_with(|| self.copy_service(name).unwrap_or_else(generated));
+            let generated = || {
+                files::service(
+                    name,
+                    user.as_deref().unwrap_or(name.as_str()),
+                    self.port_of(name),
+                    probe,
+                )
+            };
+            files.0.entry(files::service_file(name)).or_insert_with(generated);
         }
         if files.value(&["service", name.as_str()]).is_none() {
             let text = format!("{CONFIG_DIR}/{} does not define {name}", files::service_file(name));
@@ -91,31 +108,50 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The text of a service file that copies the settings of the oldest host with the service.
-    /// `--port`, `--probe` and `--user` override those settings.
-    fn copy_service(&self, name: &ServiceName) -> Option<String> {
-        let existing = self.hosts.iter().filter(|host| !host.is_new());
-        let mut files = existing
-            .map(|host| host.facts.files.shared())
-            .find(|files| files.services().contains(name.as_str()))?;
-        let Setup { port, probe, user, .. } = self.args;
-        let differs = |(_, keys, requested): (_, &[&str], Value)| {
-            files.value(&[&["service", name.as_str()], keys].concat()) != Some(requested)
-        };
-        if self.options().any(differs) {
-            // Files are merged in name order, and "~" sorts last, so these values win.
-            files
-                .0
-                .insert("~".into(), files::options(name, user.as_deref(), *port, probe.as_deref()));
+    /// Adds the service's files from the record. `--port`, `--probe` and `--user` override them.
+    fn add_recorded_service(&self, name: &ServiceName, files: &mut ConfigFiles) {
+        let mut own = self.stored.service_files(name);
+        let has_site = self.stored.site(name).is_some();
+        for (option, keys, value) in self.options(name) {
+            if own.service_value(name, keys).as_ref() == Some(&value)
+                || (option == "--port" && has_site)
+            {
+                continue;
+            }
+            let key = |keys: &[&str]| settings::key(&[&["service", name.as_str()], keys].concat());
+            if let Some(mut last) = own.0.last_entry() {
+                settings::rewrite(last.get_mut(), |values| {
+                    values.insert(key(keys), value);
+                    values.extend(
+                        (option == "--probe").then(|| (key(&["probe", "kind"]), "http".into())),
+                    );
+                });
+            }
         }
-        Some(files.service_text(name))
+
+        for (mut file, text) in own.0 {
+            // The host has a file of that name for its other services.
+            while file != files::service_file(name)
+                && files.0.get(&file).is_some_and(|other| *other != text)
+            {
+                file = format!("{}-{name}.toml", file.trim_end_matches(".toml"));
+            }
+            files.0.entry(file).or_insert(text);
+        }
+    }
+
+    fn port_of(&self, name: &ServiceName) -> Option<u16> {
+        self.args.port.filter(|_| self.request(name).is_some())
     }
 
     /// The options that were given, each with its key below `service.NAME` and its value.
-    fn options(&self) -> impl Iterator<Item = (&'static str, &'static [&'static str], Value)> {
-        let Setup { port, probe, user, .. } = self.args;
+    fn options(
+        &self,
+        name: &ServiceName,
+    ) -> impl Iterator<Item = (&'static str, &'static [&'static str], Value)> {
+        let Setup { probe, user, .. } = self.args;
         let options: [(_, &'static [&'static str], Option<Value>); 3] = [
-            ("--port", &["port"], port.map(|port| i64::from(port).into())),
+            ("--port", &["port"], self.port_of(name).map(|port| i64::from(port).into())),
             ("--probe", &["probe", "path"], probe.as_deref().map(Value::from)),
             ("--user", &["user"], user.as_deref().map(Value::from)),
         ];

@@ -2,10 +2,11 @@ use api::Exit;
 use clap::Parser;
 
 use super::*;
-use crate::{facts::Facts, programs::Build};
+use crate::{facts::Facts, programs::Build, setup::from_file};
 
 mod fronts;
 mod network;
+mod record;
 mod sites;
 
 const WEB: &str = "--service web --port 8080 --probe /healthz";
@@ -25,6 +26,8 @@ struct Fleet {
     formed: bool,
     status: StatusResponse,
     findings: Findings,
+    record: FleetRecord,
+    file: Option<FleetFile>,
 }
 
 impl Fleet {
@@ -59,19 +62,27 @@ impl Fleet {
     }
 
     fn whole_plan(&self, options: &str) -> Result<Plan, Failure> {
-        let hosts: Vec<String> = self.hosts.iter().map(|host| host.ssh.to_string()).collect();
+        // Options that name no host apply to all.
+        let named = self.hosts.iter().filter(|_| !options.starts_with('h'));
+        let hosts: Vec<String> = named.map(|host| host.ssh.to_string()).collect();
         let line = format!("setup {} {options}", hosts.join(" "));
         let args = Arguments::parse_from(line.split_whitespace()).setup;
-        let https = https::SiteRequest {
-            service: args.service.first().cloned(),
-            fronts: match args.https.fronts.is_empty() && !args.https.domains.is_empty() {
-                true => vec![self.hosts[0].name()],
-                false => args.https.fronts.clone(),
-            },
-            ..https::SiteRequest::default()
-        };
+        let stored = self.imported();
+        let mut sites = Vec::from_iter(https::SiteRequest::from_flags(&args, &stored)?);
+        if let Some(file) = &self.file {
+            from_file::check_hosts(file, &self.hosts, &stored)?;
+            sites = from_file::site_requests(file, &stored)?;
+        }
+        for request in &mut sites {
+            request.fronts.clone_from(&request.options.fronts);
+            if request.fronts.is_empty() && !request.options.domains.is_empty() {
+                request.fronts.push(self.hosts[0].name());
+            }
+        }
         Planner {
-            https: &https,
+            stored: &stored,
+            file: self.file.as_ref(),
+            sites: &sites,
             findings: &self.findings,
             status: &self.status,
             args: &args,
@@ -85,12 +96,31 @@ impl Fleet {
         .plan()
     }
 
+    fn imported(&self) -> FleetRecord {
+        let mut record = self.record.clone();
+        let existing = self.hosts.iter().filter(|host| !host.is_new());
+        let (returning, members): (Vec<_>, Vec<_>) =
+            existing.partition(|it| record.is_returning(it));
+        record.retain_hosts(|name| members.iter().any(|host| host.name() == *name));
+        record.import(&members);
+        returning.into_iter().for_each(|host| record.readmit(host));
+        record.stamp(&self.record);
+        record
+    }
+
+    fn lose(&mut self, host: usize) -> Host {
+        self.members.as_mut().unwrap().remove(host);
+        self.hosts.remove(host)
+    }
+
     fn apply(&mut self) {
         self.apply_with(WEB);
     }
 
     fn apply_with(&mut self, options: &str) {
-        let Plan { hosts: plans, fronts, .. } = self.whole_plan(options).unwrap();
+        let Plan { hosts: plans, fronts, mut record, .. } = self.whole_plan(options).unwrap();
+        record.stamp(&self.imported());
+        self.record = record;
         for front in fronts {
             let host = self.hosts.iter_mut().find(|host| host.name() == front.host.name()).unwrap();
             host.facts.caddy.files = front.files(host.facts.caddy.is_recent());
@@ -100,6 +130,7 @@ impl Fleet {
         );
         self.formed = true;
         for (Host { facts, .. }, plan) in self.hosts.iter_mut().zip(plans) {
+            facts.record = Some(self.record.copy_for(&plan.host.name()));
             facts.files.0.extend(plan.files);
             facts.files.0.retain(|name, _| !plan.removed.contains(name));
             facts.system_files.extend(plan.system_files.iter().map(|(name, _)| (*name).to_owned()));

@@ -16,6 +16,7 @@ use std::{
 };
 
 use api::Exit;
+use provision::fleet_file::FleetFile;
 
 use self::exclusions::Exclusions;
 pub(crate) use self::exclusions::IGNORE_FILE;
@@ -164,8 +165,14 @@ impl Folder {
 
     /// The entries that usually contain credentials, unless a rule names them as wanted.
     pub(crate) fn credentials(&self) -> impl Iterator<Item = &Path> {
-        let secrets = self.entries.iter().filter(|(path, metadata)| {
-            secrets::is_secret(&self.root, path, metadata)
+        let toml_files =
+            self.entries.keys().filter(|path| path.extension().is_some_and(|it| it == "toml"));
+        let attachments: Vec<_> = toml_files
+            .flat_map(|path| FleetFile::private_attachments(&self.root.join(path)))
+            .collect();
+        let secrets = self.entries.iter().filter(move |(path, metadata)| {
+            (secrets::is_secret(&self.root, path, metadata)
+                || attachments.contains(&self.root.join(path)))
                 && !self.exclusions.is_wanted(path, metadata.is_dir())
         });
         secrets.map(|(path, _)| path.as_path())

@@ -180,8 +180,9 @@ fn a_lost_front_is_reported() {
 }
 
 #[test]
-fn replacing_the_only_front_warns_of_lost_directives() {
+fn front_lost_before_the_first_record_warns_of_lost_directives() {
     let mut fleet = fleet_with_site(2, "2.9.0");
+    fleet.record = FleetRecord::default();
     let warnings = |fleet: &Fleet| fleet.whole_plan(SHOP).unwrap().fronts[0].warnings.concat();
     assert!(!warnings(&fleet).contains("--directives"));
     fleet.hosts.remove(0);

@@ -1,0 +1,228 @@
+//! The fleet's record: its hosts, and each service's hosts, settings, ports and site.
+//!
+//! A command inspects the hosts, imports what was changed there, edits the record, derives the
+//! files from it, and applies them. It saves the edited record last, so a rejected change is never
+//! recorded, and the next command imports what an interrupted one has done.
+//!
+//! Settings are kept as whole files, because their names decide which value wins.
+
+mod derive;
+mod import;
+mod store;
+pub(crate) mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{HostId, ServiceName};
+use serde::{Deserialize, Serialize};
+
+pub use self::store::{SPARE_FILE, Transaction, spare};
+pub(crate) use self::{derive::Ports, store::is_withheld};
+use crate::{
+    caddy::Site,
+    files::{self, ConfigFiles},
+    options::Destination,
+};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FleetRecord {
+    /// Grows with each change. 0 until the record is first saved.
+    pub serial: u64,
+    /// Oldest first.
+    pub hosts: Vec<HostRecord>,
+    pub services: BTreeMap<ServiceName, ServiceRecord>,
+    /// The files of all hosts.
+    pub(crate) files: ConfigFiles,
+    pub(crate) disables_jobs: bool,
+    /// The serial of each key's last change.
+    changed_at: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostRecord {
+    pub name: HostId,
+    pub ssh: Destination,
+    /// The files that belong neither to the fleet nor to one service.
+    pub(crate) files: ConfigFiles,
+}
+
+/// A service keeps its record when its last host is lost. After a removal, only `site` remains.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceRecord {
+    pub hosts: BTreeSet<HostId>,
+    pub(crate) files: ConfigFiles,
+    pub(crate) ports: Option<Ports>,
+    pub site: Option<SiteRecord>,
+    /// The policy as it was last seen. The log owns it; this copy reveals changes, and serves a
+    /// rebuild.
+    pub(crate) policy: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteRecord {
+    pub options: Site,
+    pub fronts: BTreeSet<HostId>,
+    pub(crate) page: Option<String>,
+    pub(crate) acme_root: Option<String>,
+    pub(crate) directives: Option<String>,
+    /// An older command line has recreated the site without its directives.
+    pub(crate) is_exposed: bool,
+}
+
+impl SiteRecord {
+    pub(crate) fn new(options: Site) -> Self {
+        Self {
+            options,
+            fronts: BTreeSet::new(),
+            page: None,
+            acme_root: None,
+            directives: None,
+            is_exposed: false,
+        }
+    }
+}
+
+impl ServiceRecord {
+    pub fn is_removed(&self) -> bool {
+        self.hosts.is_empty() && self.files.0.is_empty()
+    }
+
+    /// The site, unless it was removed. It may have lost its front hosts.
+    pub fn active_site(&self) -> Option<&SiteRecord> {
+        self.site.as_ref().filter(|site| self.ports.is_some() || !site.fronts.is_empty())
+    }
+}
+
+impl FleetRecord {
+    pub fn site(&self, service: &ServiceName) -> Option<&SiteRecord> {
+        self.services.get(service)?.active_site()
+    }
+
+    /// The sites that have a front host.
+    pub(crate) fn served_sites(&self) -> impl Iterator<Item = &SiteRecord> {
+        self.services.values().filter_map(|it| it.site.as_ref()).filter(|it| !it.fronts.is_empty())
+    }
+
+    pub(crate) fn host(&self, name: &HostId) -> Option<&HostRecord> {
+        self.hosts.iter().find(|host| host.name == *name)
+    }
+
+    pub(crate) fn services_of(&self, host: &HostId) -> Vec<ServiceName> {
+        let own = self.services.iter().filter(|(_, service)| service.hosts.contains(host));
+        own.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The files of the fleet and of these services.
+    fn shared_files(&self, services: &[ServiceName]) -> ConfigFiles {
+        let mut files = self.files.clone();
+        for service in services.iter().filter_map(|name| self.services.get(name)) {
+            files.0.extend(service.files.0.clone());
+        }
+        files
+    }
+
+    /// A host's files, without the derived ones.
+    pub(crate) fn files_of(&self, host: &HostId) -> ConfigFiles {
+        let mut files = self.shared_files(&self.services_of(host));
+        files.0.extend(self.host(host).into_iter().flat_map(|it| it.files.0.clone()));
+        files
+    }
+
+    /// The files that a further host of the service needs: its own, and its part of those that it
+    /// shares with other services.
+    pub(crate) fn service_files(&self, name: &ServiceName) -> ConfigFiles {
+        let Some(service) = self.services.get(name) else { return ConfigFiles::default() };
+        let oldest = self.hosts.iter().find(|host| service.hosts.contains(&host.name));
+        let mut files = oldest.map(|it| it.files.shared().part_of(name)).unwrap_or_default();
+        files.0.extend(service.files.0.clone());
+        files
+    }
+
+    /// Adds or replaces hosts. Each has all of its files, which also decide its services.
+    pub(crate) fn set_hosts(&mut self, changed: impl IntoIterator<Item = HostRecord>) {
+        let mut hosts = self.expanded_hosts();
+        let placed = self.services.iter().filter(|(_, it)| !it.hosts.is_empty());
+        let placed: Vec<ServiceName> = placed.map(|(name, _)| name.clone()).collect();
+
+        for mut host in changed {
+            host.files.0.retain(|name, _| !files::is_derived(name));
+            self.services.values_mut().for_each(|it| it.hosts.retain(|name| *name != host.name));
+            for service in host.files.service_names() {
+                self.services.entry(service).or_default().hosts.insert(host.name.clone());
+            }
+            match hosts.iter_mut().find(|it| it.name == host.name) {
+                Some(known) => known.files = host.files,
+                None => hosts.push(host),
+            }
+        }
+
+        for (name, service) in &mut self.services {
+            if service.hosts.is_empty() && placed.contains(name) {
+                service.remove();
+            }
+        }
+        self.group_files(hosts);
+    }
+
+    /// Drops hosts that have left the fleet. Their services and sites keep their settings.
+    pub(crate) fn retain_hosts(&mut self, is_kept: impl Fn(&HostId) -> bool) {
+        let before = self.clone();
+        for (name, service) in &mut self.services {
+            service.hosts.retain(&is_kept);
+            service.site.iter_mut().for_each(|site| site.fronts.retain(&is_kept));
+            if service.hosts.is_empty() {
+                service.files = before.service_files(name);
+            }
+        }
+
+        let mut hosts = before.expanded_hosts();
+        if let Some(oldest) = hosts.first() {
+            self.files = oldest.files.shared().with_only(&[]);
+        }
+        hosts.retain(|host| is_kept(&host.name));
+        self.group_files(hosts);
+    }
+
+    fn expanded_hosts(&self) -> Vec<HostRecord> {
+        let expand =
+            |host: &HostRecord| HostRecord { files: self.files_of(&host.name), ..host.clone() };
+        self.hosts.iter().map(expand).collect()
+    }
+
+    /// Stores a file once if it is the same on all hosts, or on all hosts of its service.
+    fn group_files(&mut self, mut hosts: Vec<HostRecord>) {
+        for (name, service) in self.services.iter_mut().filter(|(_, it)| !it.hosts.is_empty()) {
+            let members = hosts.iter_mut().filter(|host| service.hosts.contains(&host.name));
+            service.files = take_common(members.collect(), |file| {
+                file.service_names() == [name.clone()] || file.0.values().all(|it| is_withheld(it))
+            });
+        }
+        if !hosts.is_empty() {
+            self.files = take_common(hosts.iter_mut().collect(), |file| file.services().is_empty());
+        }
+        self.services.retain(|_, service| !service.is_removed() || service.site.is_some());
+        self.hosts = hosts;
+    }
+}
+
+impl ServiceRecord {
+    /// The site stays, because its directives may protect data that the hosts keep.
+    pub fn remove(&mut self) {
+        *self = Self { site: self.site.take(), ..Self::default() };
+    }
+}
+
+fn take_common(
+    hosts: Vec<&mut HostRecord>,
+    is_wanted: impl Fn(&ConfigFiles) -> bool,
+) -> ConfigFiles {
+    let mut common = hosts.first().map(|host| host.files.shared()).unwrap_or_default();
+    common.0.retain(|name, text| {
+        hosts.iter().all(|host| host.files.0.get(name) == Some(text))
+            && is_wanted(&hosts[0].files.only(name))
+    });
+    for host in hosts {
+        host.files.0.retain(|name, _| !common.0.contains_key(name));
+    }
+    common
+}

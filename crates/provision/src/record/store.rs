@@ -1,0 +1,253 @@
+//! Loads and saves the record. Every host has a copy, and the fleet's folder has a spare one.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    hash::{BuildHasher as _, RandomState},
+    io::ErrorKind,
+};
+
+use api::{Exit, Failure};
+use atomicfile::PRIVATE;
+use model::HostId;
+use serde_json::{Value, json};
+
+use super::{
+    FleetRecord,
+    view::{self, digest},
+};
+use crate::{
+    Request, Session,
+    edits::Edit,
+    facts::Host,
+    files::{self, ConfigFiles},
+    local::{LocalState, failed},
+};
+
+pub const SPARE_FILE: &str = "record.json";
+const HOST_PATH: &str = "/var/lib/deployinator/record.json";
+const VERSION: u64 = 1;
+/// Precedes the digest that stands in for another host's file.
+const WITHHELD: &str = "withheld sha256:";
+
+pub(crate) fn is_withheld(text: &str) -> bool {
+    text.starts_with(WITHHELD)
+}
+
+/// The record as this machine last saved it.
+pub fn spare(local: &LocalState) -> Result<Option<FleetRecord>, Failure> {
+    let file = local.folder.join(SPARE_FILE);
+    let text = match fs::read_to_string(&file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        read => read.map_err(failed("read", &file))?,
+    };
+    FleetRecord::decode(&text).map_err(|cause| Failure::new(Exit::Rejected, cause, None))
+}
+
+impl FleetRecord {
+    /// A damaged copy counts as none, and the next command replaces it.
+    pub(crate) fn decode(text: &str) -> Result<Option<Self>, String> {
+        let stored: Value = serde_json::from_str(text).unwrap_or_default();
+        if stored["version"].as_u64() > Some(VERSION) {
+            return Err(format!(
+                "{SPARE_FILE} is from a later release, so use that release's command line"
+            ));
+        }
+        let Ok(mut record) = serde_json::from_value::<Self>(stored["record"].clone()) else {
+            return Ok(None);
+        };
+        // The names become paths on other hosts.
+        let is_valid = record
+            .all_files()
+            .all(|(name, _)| name.ends_with(".toml") && !name.contains(['/', '\n']));
+        Ok(is_valid.then_some(record))
+    }
+
+    fn encode(&self) -> String {
+        json!({ "version": VERSION, "record": self }).to_string()
+    }
+
+    fn all_files(&mut self) -> impl Iterator<Item = (&String, &mut String)> {
+        let services = self.services.values_mut().map(|it| &mut it.files);
+        let hosts = self.hosts.iter_mut().map(|it| &mut it.files);
+        services.chain(hosts).chain([&mut self.files]).flat_map(|files| &mut files.0)
+    }
+
+    /// A copy without the files that may have secrets, except for those in `own`.
+    fn withhold(&self, own: &ConfigFiles) -> Self {
+        let mut copy = self.clone();
+        for (name, text) in copy.all_files() {
+            let mut keys = ConfigFiles([(name.clone(), text.clone())].into()).keys().into_iter();
+            let is_private = files::is_attachment(name)
+                || keys.any(|(key, value)| files::is_secret(&key, &value));
+            if is_private && own.0.get(name) != Some(text) && !is_withheld(text) {
+                *text = format!("{WITHHELD}{}", digest(text));
+            }
+        }
+        copy
+    }
+
+    pub(crate) fn copy_for(&self, host: &HostId) -> Self {
+        self.withhold(&self.files_of(host))
+    }
+
+    /// The newest copy that this machine has written, or that most hosts have: a single host could
+    /// invent a higher serial.
+    pub(crate) fn choose(spare: Option<Self>, hosts: &[&Host]) -> Self {
+        let mut copies: Vec<Self> =
+            hosts.iter().filter_map(|host| host.facts.record.clone()).collect();
+        let public: Vec<Self> =
+            copies.iter().map(|it| it.withhold(&ConfigFiles::default())).collect();
+        let agreed = public
+            .iter()
+            .find(|copy| 2 * public.iter().filter(|it| it == copy).count() > hosts.len());
+        let trusted = spare.iter().chain(agreed).max_by_key(|copy| copy.serial);
+        let mut record =
+            trusted.or(public.iter().min_by_key(|it| it.serial)).cloned().unwrap_or_default();
+
+        copies.extend(spare);
+        let texts = copies.iter_mut().flat_map(Self::all_files).map(|(_, text)| &*text);
+        let known: BTreeMap<_, _> =
+            texts.map(|text| (format!("{WITHHELD}{}", digest(text)), text)).collect();
+        for (_, text) in record.all_files() {
+            if let Some(content) = known.get(text) {
+                text.clone_from(content);
+            }
+        }
+        record
+    }
+}
+
+/// One command's change of the record.
+pub struct Transaction {
+    pub record: FleetRecord,
+    /// The record after the import, before any edit.
+    imported: FleetRecord,
+    /// The inspected hosts, each with its copy.
+    pub hosts: Vec<Host>,
+}
+
+impl Transaction {
+    /// Loads the record for a command that has inspected only some hosts. It skips any other host
+    /// that does not answer.
+    pub fn open<'a>(
+        session: &Session,
+        inspected: impl IntoIterator<Item = &'a Host>,
+    ) -> Result<Self, Failure> {
+        let inspected: Vec<&Host> = inspected.into_iter().collect();
+        let mut hosts = Vec::new();
+        for host in session.current_hosts() {
+            let known = inspected.iter().find(|it| it.name() == host.name).copied().cloned();
+            hosts.extend(known.or_else(|| session.inspect(&host.ssh, None).ok()));
+        }
+        Self::load(session, &hosts, |record| {
+            record.retain_hosts(|name| session.members.is_err() || session.is_member(name));
+        })
+    }
+
+    /// Loads the record, imports the hosts' files, and shows what was changed there. `refresh`
+    /// first applies what the command knows from the cluster.
+    pub(crate) fn load(
+        session: &Session,
+        hosts: &[Host],
+        refresh: impl FnOnce(&mut FleetRecord),
+    ) -> Result<Self, Failure> {
+        let ca = session.local.ca_certificate()?;
+        let mut members: Vec<&Host> =
+            hosts.iter().filter(|it| !it.is_new() && !it.is_foreign(ca.as_deref())).collect();
+        let stored = FleetRecord::choose(spare(&session.local)?, &members);
+        members.retain(|host| !stored.is_returning(host));
+
+        let mut record = stored.clone();
+        refresh(&mut record);
+        let expected = record.clone();
+        record.import(&members);
+        let edits = view::describe(&view::differences(&expected, &record));
+        if !expected.hosts.is_empty() && !edits.is_empty() {
+            session.progress("keeping these changes, which were made on the hosts:");
+            edits.iter().for_each(|line| session.progress(&format!("  {line}")));
+        }
+        for site in record.served_sites().filter(|site| site.is_exposed) {
+            session.warn_once(&format!(
+                "{} has lost its directives; `deployinator setup` restores them",
+                site.options.urls()
+            ));
+        }
+
+        record.stamp(&stored);
+        Ok(Self { imported: record.clone(), record, hosts: hosts.to_vec() })
+    }
+
+    /// Adds facts to the imported record. Call it before any edit.
+    pub(crate) fn observe(&mut self, change: impl FnOnce(&mut FleetRecord)) {
+        change(&mut self.record);
+        self.record.stamp(&self.imported);
+        self.imported = self.record.clone();
+    }
+
+    /// Whether every host has the record as it is.
+    pub fn is_saved(&self) -> bool {
+        self.hosts.iter().all(|host| host.facts.record == Some(self.record.copy_for(&host.name())))
+    }
+
+    /// Claims the hosts, so that a colleague's concurrent command stops. Also saves the import,
+    /// because this command may delete the files that it came from.
+    pub fn begin(&mut self, session: &Session) -> Result<(), Failure> {
+        for host in self.hosts.iter().filter(|host| !host.is_new()) {
+            session.expect_claim(&host.ssh, Some(host.facts.claim.clone()));
+        }
+        if self.imported.hosts.is_empty() || session.local.record.rebuild.is_some() {
+            return Ok(());
+        }
+        self.save(session, &self.imported.clone(), false)
+    }
+
+    pub fn edit(&mut self, edits: &[Edit]) {
+        let known = edits.iter().filter(|edit| self.imported.host(&edit.host.name()).is_some());
+        self.record.set_hosts(known.map(|edit| edit.host.with_files(edit.after.clone())));
+    }
+
+    /// Saves the edited record, once the hosts have its files.
+    pub fn commit(&mut self, session: &Session) -> Result<(), Failure> {
+        self.record.stamp(&self.imported);
+        self.save(session, &self.record.clone(), true)?;
+        self.hosts.iter().for_each(|host| session.expect_claim(&host.ssh, None));
+        Ok(())
+    }
+
+    fn save(
+        &mut self,
+        session: &Session,
+        record: &FleetRecord,
+        is_final: bool,
+    ) -> Result<(), Failure> {
+        let sites = record.served_sites().map(|it| (&it.options.service, &it.options.domains));
+        let domains = json!(sites.collect::<BTreeMap<_, _>>()).to_string();
+        // The final claim stops a command that inspected the hosts while this one changed them.
+        let claim = format!("{:x}", RandomState::new().hash_one(record.serial));
+
+        for host in self.hosts.iter_mut().filter(|host| record.host(&host.name()).is_some()) {
+            let copy = record.copy_for(&host.name());
+            let sites_path = format!("{}/sites.json", copy.files_of(&host.name()).state_dir());
+            let text = copy.encode();
+            let mut requests = vec![Request::Claim(&claim)];
+            // The agent creates its state directory.
+            if host.facts.record.as_ref() != Some(&copy) && (is_final || host.facts.has_state) {
+                for (path, content) in [(sites_path, &domains), (HOST_PATH.to_owned(), &text)] {
+                    requests.push(Request::Write {
+                        path,
+                        mode: PRIVATE,
+                        content: content.as_bytes(),
+                    });
+                }
+                host.facts.record = Some(copy);
+            }
+            session.run(&host.ssh, "save the fleet's record", &requests)?;
+            session.expect_claim(&host.ssh, Some(claim.clone()));
+        }
+
+        let file = session.local.folder.join(SPARE_FILE);
+        atomicfile::replace(&file, record.encode().as_bytes(), PRIVATE)
+            .map_err(failed("write", &file))
+    }
+}

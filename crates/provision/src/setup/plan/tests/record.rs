@@ -1,0 +1,241 @@
+//! The record and the fleet file, on hosts in memory.
+
+use std::fs;
+
+use super::{
+    sites::{SHOP, with_caddy},
+    *,
+};
+use crate::record::view;
+
+const FILE: &str = r#"version = 1
+fleet = "prod"
+settings.people.bob.role = "viewer"
+
+[host]
+h1 = { ssh = "h1" }
+h2 = { ssh = "h2", settings.agent.zone = "b" }
+
+[service.web]
+hosts = ["h1"]
+files = ["private.toml"]
+settings.port = 8080
+site = { domains = ["shop.example.com"], fronts = ["h1"], directives = "web.directives" }
+
+[service.blog]
+hosts = ["h2"]
+settings.port = 9000
+site = { domains = ["blog.example.com"], fronts = ["h2"] }
+"#;
+const PASSWORD: &str = "respond 401 # sesame\n";
+
+fn read(text: &str) -> Result<FleetFile, Failure> {
+    let folder = tempfile::tempdir().unwrap();
+    let private = "service.web.environment.TOKEN = 'hunter2'";
+    for (name, text) in
+        [("prod.toml", text), ("private.toml", private), ("web.directives", PASSWORD)]
+    {
+        fs::write(folder.path().join(name), text).unwrap();
+    }
+    let outside = tempfile::NamedTempFile::new().unwrap();
+    std::os::unix::fs::symlink(outside.path(), folder.path().join("link")).unwrap();
+    FleetFile::read(&folder.path().join("prod.toml"))
+}
+
+impl Fleet {
+    fn from_file(text: &str) -> Self {
+        let mut fleet = with_caddy(Self::default().with_new_hosts(2), "2.9.0");
+        fleet.apply_file(text);
+        fleet
+    }
+
+    fn apply_file(&mut self, text: &str) {
+        self.file = Some(read(text).unwrap());
+        self.apply_with("");
+        self.file = None;
+    }
+
+    fn plan_file(&mut self, text: &str) -> Result<Plan, Failure> {
+        self.file = Some(read(text)?);
+        let plan = self.whole_plan("");
+        let file = self.file.take().unwrap();
+        plan.map_err(|failure| file.locate(failure))
+    }
+
+    fn directives(&self, host: usize) -> Option<&str> {
+        self.hosts[host].facts.caddy.files.get("web.directives").map(String::as_str)
+    }
+}
+
+#[track_caller]
+fn assert_unchanged(plan: &Plan) {
+    for host in &plan.hosts {
+        assert_eq!(host.after, host.host.facts.files);
+    }
+    assert!(plan.fronts.iter().all(|front| !front.will_reload()));
+}
+
+#[test]
+fn export_builds_the_same_fleet_and_has_no_password() {
+    let mut fleet = Fleet::from_file(FILE);
+    let export = fleet.record.to_fleet_file("");
+    assert!(!export.contains("hunter2") && !export.contains("sesame"), "{export}");
+    assert_eq!(Fleet::from_file(&export).record, fleet.record);
+    assert_eq!(fleet.imported(), fleet.record);
+    for text in [FILE, &export] {
+        assert_unchanged(&fleet.plan_file(text).unwrap());
+    }
+}
+
+#[test]
+fn absence_deletes_nothing() {
+    let mut fleet = Fleet::from_file(FILE);
+    let text = "version = 1\nfleet = 'prod'\n[service.web.site]";
+    assert_unchanged(&fleet.plan_file(text).unwrap());
+    let kept = read(text).unwrap().kept(&fleet.record).concat();
+    for command in ["remove blog", "--disable directives", "private.toml --remove"] {
+        assert!(kept.contains(command), "{kept}");
+    }
+}
+
+#[test]
+fn bad_input_is_refused_with_its_line() {
+    for (from, to, line, cause) in [
+        ("version = 1", "version = 2", 1, "version = 1"),
+        ("fleet = ", "fleet =\u{a0}", 2, "no-break space"),
+        ("\"prod\"", "\"staging\"", 2, "describes fleet staging"),
+        ("people.bob", "peple.bob", 3, "peple"),
+        ("agent.zone", "agent.zon", 7, "agent.zon"),
+        ("hosts = [\"h1\"]", "hosts = [\"h9\"]", 10, "no host h9"),
+        ("files =", "file =", 11, "unknown field"),
+        ("private.toml", "other.toml", 11, "missing"),
+        ("port = 8080", "environment.A = 'b'", 12, "attachment"),
+        ("port = 8080", "port = 5432", 12, "5432"),
+        ("web.directives", "../ca.key", 13, "outside"),
+        ("web.directives", "link", 13, "outside"),
+        ("blog.example", "shop.example", 18, "already a domain of web"),
+    ] {
+        let mut fleet = Fleet::from_file(FILE);
+        fleet.hosts[0].facts.ports_in_use = vec![5432];
+        let text = fleet.plan_file(&FILE.replace(from, to)).unwrap_err().text;
+        assert!(
+            text.contains(&format!("prod.toml:{line}: ")) && text.contains(cause),
+            "{to}: {text}"
+        );
+    }
+}
+
+#[test]
+fn only_keys_that_changed_later_are_stale() {
+    let mut fleet = Fleet::from_file(FILE);
+    let serial = fleet.record.serial;
+    fleet.edit(1, "25-person-bob.toml", "viewer", "admin");
+    let wanted = fleet.plan_file(&FILE.replace("zone = \"b\"", "zone = \"c\"")).unwrap().record;
+
+    let stored = fleet.imported();
+    let differences = view::differences(&stored, &wanted);
+    assert_eq!(differences.len(), 2);
+    let stale =
+        view::describe(differences.iter().filter(|it| stored.has_changed_since(serial, it)));
+    assert_eq!(stale, [r#"~ people.bob.role = "admin" → "viewer"  (h2)"#]);
+}
+
+#[test]
+fn settings_and_directives_outlive_their_only_host() {
+    let mut fleet = Fleet::from_file(FILE);
+    fleet.lose(0);
+    fleet.apply_with("");
+    fleet.apply_with("--service web --front h2");
+    assert_eq!(fleet.directives(0), Some(PASSWORD));
+    assert!(fleet.file(0, "private.toml").contains("hunter2"));
+}
+
+#[test]
+fn host_gets_no_private_file_of_another_service() {
+    let mut fleet = Fleet::from_file(FILE);
+    assert!(!format!("{:?}", fleet.hosts[1].facts.record).contains("hunter2"));
+    assert_eq!(FleetRecord::choose(None, &fleet.hosts.iter().collect::<Vec<_>>()), fleet.record);
+
+    fleet.lose(0);
+    fleet.record = FleetRecord::choose(None, &[&fleet.hosts[0]]);
+    fleet.assert_refused("--service web", "it needs private.toml");
+}
+
+#[test]
+fn higher_serial_of_a_single_host_is_ignored() {
+    let mut fleet = Fleet::from_file(FILE);
+    fleet.hosts[0].facts.record.as_mut().unwrap().serial += 9;
+    let hosts: Vec<_> = fleet.hosts.iter().collect();
+    for spare in [None, Some(fleet.record.clone())] {
+        assert_eq!(FleetRecord::choose(spare, &hosts), fleet.record);
+    }
+}
+
+#[test]
+fn site_that_an_older_release_recreated_gets_its_directives_back() {
+    let mut fleet = Fleet::from_file(FILE);
+    fleet.lose(0);
+    let record = std::mem::take(&mut fleet.record);
+    fleet.apply_with(SHOP);
+    assert_eq!(fleet.directives(0), None);
+
+    fleet.record = record;
+    // Another command saves the import, without touching Caddy.
+    fleet.record = fleet.imported();
+    fleet.apply_with("");
+    assert_eq!(fleet.directives(0), Some(PASSWORD));
+}
+
+#[test]
+fn returning_host_loses_a_role_that_was_removed_meanwhile() {
+    let mut fleet = Fleet::from_file(FILE);
+    let lost = fleet.lose(0);
+    fleet.hosts[0].facts.files.0.remove("25-person-bob.toml");
+    fleet.apply_with("");
+    fleet.hosts.push(lost);
+    fleet.apply_with("");
+    assert_eq!(fleet.hosts[1].facts.files.value(&["people", "bob"]), None);
+    assert_eq!(fleet.directives(1), Some(PASSWORD));
+}
+
+#[test]
+fn check_ports_are_unique_and_an_imported_collision_warns() {
+    let mut fleet = Fleet::from_file(FILE);
+    assert_eq!(fleet.whole_plan("h2 --service web").unwrap().warnings_to_confirm, [""; 0]);
+    fleet.edit(0, "45-https-web.toml", "8078", "8079");
+    assert!(
+        fleet.whole_plan("h2 --service web").unwrap().warnings_to_confirm[0]
+            .contains("interrupts its site")
+    );
+}
+
+#[test]
+fn jobs_stay_off_for_later_services() {
+    let mut fleet = Fleet::from_file(&format!("jobs = false\n{FILE}"));
+    fleet.apply_with("--service worker");
+    let jobs = |fleet: &Fleet| fleet.hosts[0].facts.files.value(&["service", "worker", "jobs"]);
+    assert_eq!(jobs(&fleet), Some(false.into()));
+    fleet.apply_file(&format!("jobs = true\n{FILE}"));
+    assert_eq!(jobs(&fleet), None);
+    assert!(!fleet.imported().disables_jobs);
+}
+
+#[test]
+fn unset_removes_only_a_key_of_setups_own_files() {
+    let mut fleet = Fleet::from_file(FILE);
+    fleet.assert_refused("--unset service.web.environment", "is set in private.toml");
+    fleet.apply_with("--unset agent.zone");
+    fleet.assert_refused("--unset agent.zone", "no host sets");
+}
+
+#[test]
+fn policy_keeps_the_keys_and_gates_that_the_file_lacks() {
+    let text = format!("{FILE}policy = {{ canary = 2, gate = [{{ name = 'b', approvals = 2 }}] }}");
+    let policy = |canary, approvals| {
+        format!(
+            "canary = {canary}\nsoak = '7s'\ngate = [{{ name = 'a', approvals = 1 }}, {{ name = 'b', approvals = {approvals} }}]"
+        )
+    };
+    let merged = read(&text).unwrap().policy(&"blog".parse().unwrap(), &policy(1, 1)).unwrap();
+    assert_eq!(merged, Some(config::policy(&policy(2, 2), "").unwrap()));
+}
