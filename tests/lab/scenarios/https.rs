@@ -1,6 +1,7 @@
 //! `setup --domain`, with a real Caddy under systemd, and certificates by ACME.
 
 mod features;
+mod fleet_file;
 mod fronts;
 mod reboot;
 

@@ -63,3 +63,13 @@ pub(super) async fn run(fixture: &TestFleet, arguments: &str) -> Result<String> 
 pub(super) async fn json(fixture: &TestFleet, arguments: &str) -> Result<Value> {
     Ok(serde_json::from_str(&run(fixture, &format!("{arguments} --output json")).await?)?)
 }
+
+/// Checks that the first `setup` after an upgrade only imports the hosts' files.
+pub(super) async fn import(fixture: &TestFleet, hosts: &str, expected: &str) -> Result<()> {
+    let output = expect(fixture, &format!("setup {hosts}"), (0, expected)).await?;
+    for change in [": writing ", ": removing ", "configuring Caddy"] {
+        ensure!(!output.contains(change), "{output}");
+    }
+    std::fs::write(fixture.dir().join("fleet.toml"), run(fixture, "setup --export").await?)?;
+    expect(fixture, "setup --file fleet.toml", (0, "already matches")).await.map(drop)
+}

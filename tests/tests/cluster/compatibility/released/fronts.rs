@@ -9,7 +9,7 @@ use tests::TestFleet;
 
 use super::{
     answers,
-    cli::{self, expect, run},
+    cli::{self, run},
     recording::{listen_address, lock_addresses, unpack},
     recording_path,
 };
@@ -24,7 +24,7 @@ async fn sites_keep_their_front_hosts_and_features(release: Released) -> Result<
     let config = fs::read_to_string(fixture.dir().join("h1/etc/deployinator/10-host.toml"))?;
     let first = listen_address(&config)?;
     let _lock = lock_addresses(first).await?;
-    expect(&fixture, "setup root@h1 root@h2", (0, "blog.localhost, through Caddy on h2")).await?;
+    cli::import(&fixture, "root@h1 root@h2", "blog.localhost, through Caddy on h2").await?;
     answers::compare(&fixture, &recording_path(release, "fronts-answers.txt"), || {
         cli::command(&fixture)
     })

@@ -25,7 +25,7 @@ async fn setup_recognises_its_files_and_adds_a_host(release: Released) -> Result
     };
     let first = listen_address(&config("h1", "10-host.toml")?)?;
     let _lock = lock_addresses(first).await?;
-    expect(&fixture, "setup root@h1", (0, "keeping its configuration")).await?;
+    super::cli::import(&fixture, "root@h1", "keeping its configuration").await?;
 
     let second = format!("{}0", first.ip());
     expect(&fixture, &format!("setup root@h2 --address {second}"), (0, "is ready: h1, h2")).await?;

@@ -28,7 +28,7 @@ async fn setup_keeps_its_site_and_people(release: Released) -> Result<()> {
     }
     let first = listen_address(&read(&fixture, "h1/etc/deployinator/10-host.toml")?)?;
     let _lock = lock_addresses(first).await?;
-    expect(&fixture, "setup root@h1", (0, "https://shop.localhost, through Caddy on h1")).await?;
+    cli::import(&fixture, "root@h1", "https://shop.localhost, through Caddy on h1").await?;
 
     check_people(&fixture).await?;
     add_host(&fixture, first.ip()).await?;
