@@ -59,6 +59,40 @@ impl Host {
         !is_ours && (facts.ca.is_some() || facts.has_state || facts.is_running || !self.is_new())
     }
 
+    /// Names the host's fleet for messages, such as "fleet prod (saved here as shop)".
+    pub fn describe_fleet(&self) -> String {
+        match (self.facts.fleet(), &self.facts.saved_as) {
+            (Some(name), Some(saved)) if name != *saved => {
+                format!("fleet {name} (saved here as {saved})")
+            }
+            (Some(name), _) => format!("fleet {name}"),
+            (None, Some(saved)) => format!("fleet {saved}"),
+            (None, None) => "an unknown fleet".to_owned(),
+        }
+    }
+
+    /// The value of `--fleet` that selects the host's fleet, unless it is `selected` or unknown.
+    pub fn other_fleet(&self, selected: &HostId) -> Option<String> {
+        let name = self.facts.saved_as.clone().or_else(|| self.facts.fleet());
+        name.filter(|name| name != selected.as_str())
+    }
+
+    /// Refuses a foreign host. `otherwise` is the advice if it may be a host of `selected` with
+    /// another CA.
+    pub fn foreign_refusal(&self, selected: &HostId, otherwise: &str) -> Failure {
+        let owner = self.describe_fleet();
+        let Some(other) = self.other_fleet(selected) else {
+            let cause = format!(
+                "it belongs to {owner}, but its CA is not the CA of fleet {selected} on this machine"
+            );
+            return self.refusal(&cause, otherwise);
+        };
+        let next = format!(
+            "a host can be in only one fleet: name another host, or select its fleet with `--fleet {other}`"
+        );
+        self.refusal(&format!("it belongs to {owner}, not to your fleet {selected}"), &next)
+    }
+
     /// The path of the agent's socket on this host.
     pub fn socket(&self) -> String {
         format!("{}/agent.sock", self.facts.files.state_dir())
@@ -109,6 +143,8 @@ pub struct Facts {
     /// The files for systemd and needrestart that the host already has, or does not need.
     pub system_files: Vec<String>,
     pub ca: Option<String>,
+    /// The name under which this machine has saved the host's fleet.
+    pub saved_as: Option<String>,
     pub files: ConfigFiles,
     pub caddy: Caddy,
     /// This host's copy.
@@ -118,6 +154,11 @@ pub struct Facts {
 }
 
 impl Facts {
+    /// The fleet's name in the host's configuration.
+    pub(crate) fn fleet(&self) -> Option<String> {
+        Some(self.files.value(&["cluster", "name"])?.as_str()?.to_owned())
+    }
+
     pub fn parse(report: &Report) -> Result<Self, String> {
         if let Some(error) = report.get("broken") {
             return Err(format!("the installed deployinatord does not run: {error}"));
@@ -145,6 +186,7 @@ impl Facts {
         Ok(Self {
             distribution: words("distribution").map(str::to_owned).collect(),
             firewall: Firewall::parse(report),
+            saved_as: None,
             own_accounts: words("own-accounts").map(str::to_owned).collect(),
             ssh_client: words("connection").next().and_then(|ip| ip.parse().ok()),
             ssh_port: words("connection").nth(3).and_then(|port| port.parse().ok()),

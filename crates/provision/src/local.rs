@@ -93,7 +93,7 @@ pub struct LocalState {
     pub fleet: HostId,
     pub folder: PathBuf,
     pub record: Record,
-    fleets: Fleets,
+    pub(crate) fleets: Fleets,
     _lock: Option<File>,
 }
 

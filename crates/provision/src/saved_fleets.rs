@@ -11,6 +11,8 @@ use std::{
 use api::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 
+use crate::facts::Facts;
+
 /// A saved fleet. Unknown fields are ignored, because newer versions may add some.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedFleet {
@@ -209,6 +211,32 @@ impl Fleets {
         ))
     }
 
+    /// The saved fleet that a host belongs to. Prefers `selected`, because a fleet can be saved
+    /// under several names.
+    pub(crate) fn owner_of(&self, host: &Facts, selected: &str) -> Option<String> {
+        let trusted = host.ca.as_ref()?;
+        let mut names = self.names().ok()?;
+        names.sort_by_key(|name| name != selected);
+
+        let mut namesake = None;
+        for name in names {
+            let Ok(SavedFleet { tls: Some(tls), .. }) = self.get(&name) else { continue };
+            let tls = Path::new(&tls);
+            if let Ok(cas) = fs::read_to_string(tls.join("ca.crt")) {
+                let mut cas = cas.trim().split_inclusive("-----END CERTIFICATE-----");
+                if cas.any(|ca| trusted.contains(ca.trim())) {
+                    return Some(name);
+                }
+            } else if tls.starts_with(self.setup_folder(&name))
+                && host.fleet().as_ref() == Some(&name)
+            {
+                // The fleet's folder is lost, so only the names can be compared.
+                namesake = Some(name);
+            }
+        }
+        namesake
+    }
+
     /// Makes a fleet the default, unless there is one. Returns whether it is the default.
     pub fn offer_as_default(&self, name: &str) -> Result<bool, Failure> {
         match self.default_name()? {
@@ -257,6 +285,38 @@ mod tests {
         );
         let tunnel = SavedFleet::new(vec!["127.0.0.1:7100".into()], None);
         assert_eq!(tunnel.with_discovered(&hosts(&[1, 2])), None);
+    }
+
+    #[test]
+    fn owner_is_found_by_its_ca_before_its_name() {
+        let home = tempfile::tempdir().unwrap();
+        let fleets = Fleets::at(home.path());
+        let pem = |name: &str| format!("{name}\n-----END CERTIFICATE-----\n");
+        for (name, cas) in [
+            ("empty", Some("\n".to_owned())),
+            ("prod", None),
+            ("shop", Some(pem("one"))),
+            ("shop-ci", Some(pem("two") + &pem("one"))),
+        ] {
+            let tls = fleets.setup_folder(name).join("people/ann");
+            let saved = SavedFleet::new(vec!["h1".into()], Some(tls.display().to_string()));
+            fleets.add(name, &saved).unwrap();
+            if let Some(cas) = cas {
+                write(&tls.join("ca.crt"), &cas).unwrap();
+            }
+        }
+        write(&fleets.file("damaged"), "{").unwrap();
+
+        for (cluster, ca, selected, owner) in [
+            ("prod", "one", "prod", Some("shop")),
+            ("prod", "one", "shop-ci", Some("shop-ci")),
+            ("prod", "three", "staging", Some("prod")),
+            ("shop", "three", "staging", None),
+        ] {
+            let mut host = Facts { ca: Some(pem(ca)), ..Facts::default() };
+            host.files.0.insert("a.toml".into(), format!("cluster.name = '{cluster}'"));
+            assert_eq!(fleets.owner_of(&host, selected).as_deref(), owner);
+        }
     }
 
     #[test]

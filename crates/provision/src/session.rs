@@ -176,13 +176,15 @@ impl Session {
     ) -> Result<Host, Failure> {
         self.progress(&format!("{ssh}: connecting"));
         let report = self.run(ssh, "log in", &[Request::Inspect])?;
-        let facts = Facts::parse(&report).map_err(|cause| {
+        let mut facts = Facts::parse(&report).map_err(|cause| {
             Failure::new(
                 Exit::Rejected,
                 format!("{ssh}: {cause}"),
                 Some("replace or delete that file"),
             )
         })?;
+        facts.saved_as = self.local.fleets.owner_of(&facts, self.local.fleet.as_str());
+
         // Save a new `--ssh-config` only now that a login with it has succeeded.
         if self.has_new_ssh_config.take() && !self.local.record.hosts.is_empty() {
             self.local.save()?;
@@ -274,7 +276,11 @@ impl Session {
                             .to_owned()
                     }
                 };
-                return Err(host.refusal(&format!("it is no longer the host {name} of this fleet"), &next));
+                let mut cause = format!("it is no longer the host {name} of fleet {}", self.local.fleet);
+                if host.is_foreign(ca.as_deref()) {
+                    cause = format!("{cause}: it has another CA, and belongs to {}", host.describe_fleet());
+                }
+                return Err(host.refusal(&cause, &next));
             }
             Ok(host)
         }))

@@ -220,7 +220,11 @@ async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
 
         assert_contains(
             &user.setup(&format!("h1 {WEB_ARGS} --fleet other"), 5).await?,
-            &["not the CA of fleet other"],
+            &["belongs to fleet prod, not to your fleet other", "`--fleet prod`"],
+        )?;
+        assert_contains(
+            &user.cli_over_ssh("ca replace h1 --fleet other --yes", 5).await?,
+            &["belongs to fleet prod"],
         )?;
         user.shell(0, "systemctl stop deployinatord")?;
         assert_contains(&user.setup("h2 h3", 69).await?, &["cluster does not answer"])?;

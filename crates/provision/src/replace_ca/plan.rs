@@ -61,11 +61,10 @@ impl Plan {
         let current: Vec<&ClusterView> =
             hosts.iter().flat_map(|it| &it.view).filter(|it| it.stale.is_none()).collect();
         if current.iter().any(|view| view.cluster != current[0].cluster) {
-            return Err(Failure::new(
-                Exit::Rejected,
-                "the hosts are in different clusters",
-                Some(ONE_FLEET_HINT),
-            ));
+            let owners =
+                hosts.iter().map(|it| format!("{} in {}", it.host.ssh, it.host.describe_fleet()));
+            let text = format!("the hosts are in different clusters: {}", join(owners));
+            return Err(Failure::new(Exit::Rejected, text, Some(ONE_FLEET_HINT)));
         }
         let has_majority = !current.is_empty();
         let keeps_majority = current.first().is_some_and(|ClusterView { voters, .. }| {
@@ -118,7 +117,10 @@ impl Plan {
         if fits {
             return Ok(());
         }
-        let text = format!("these are not the hosts of your fleet {name}");
+        let text = format!(
+            "these hosts belong to a fleet named {}, which is not your fleet {name}",
+            self.fleet
+        );
         let other = if *name == self.fleet { "NAME" } else { self.fleet.as_str() };
         Err(Failure::new(
             Exit::Rejected,
@@ -153,6 +155,26 @@ impl SurveyedHost {
     }
 }
 
+/// Refuses the hosts of a fleet that is saved under a name other than `selected`.
+pub(super) fn check_owner(
+    hosts: &[SurveyedHost],
+    selected: &HostId,
+    ca: Option<&str>,
+) -> Result<(), Failure> {
+    let is_ours = |SurveyedHost { host, .. }: &SurveyedHost| {
+        (!host.is_new() && !host.is_foreign(ca))
+            || host.facts.saved_as.as_deref() == Some(selected.as_str())
+    };
+    // One host is enough: the others may have missed a new CA, and `Plan::new` refuses a mixture.
+    if hosts.iter().any(is_ours) {
+        return Ok(());
+    }
+    match hosts.iter().find(|it| it.host.facts.saved_as.is_some()) {
+        Some(it) => Err(it.host.foreign_refusal(selected, ONE_FLEET_HINT)),
+        None => Ok(()),
+    }
+}
+
 /// The name of the fleet. Two fleets may have the same one, so the hosts must also share a CA.
 fn common_name(edits: &[Edit]) -> Result<HostId, Failure> {
     let Some(first) = edits.first() else {
@@ -171,10 +193,12 @@ fn common_name(edits: &[Edit]) -> Result<HostId, Failure> {
         let is_listed = matches!(&first.settings.inventory, config::Inventory::Static { hosts }
             if hosts.iter().any(|it| it.host == host.name() && it.address == settings.agent.advertise));
         if settings.cluster.name != *name || !(shares_ca || is_listed) {
-            return Err(host.refusal(
-                &format!("it is not in the fleet of {}", first.host.ssh),
-                ONE_FLEET_HINT,
-            ));
+            let cause = format!(
+                "it belongs to {}, and is not in the fleet of {}",
+                host.describe_fleet(),
+                first.host.ssh
+            );
+            return Err(host.refusal(&cause, ONE_FLEET_HINT));
         }
         if !seen.insert(host.name()) {
             return Err(

@@ -19,6 +19,9 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
     let backup = args.from.as_deref().map(|file| Backup::read(file, &name)).transpose()?;
     let new = session.inspect(&args.hosts[0], None)?;
     let ca = local.ca_certificate()?;
+    if new.is_foreign(ca.as_deref()) {
+        return Err(new.foreign_refusal(&local.fleet, "name a newly installed host"));
+    }
     let others = local.record.hosts.iter().filter(|it| it.ssh != new.ssh);
     let mut others: Vec<Host> =
         others.filter_map(|it| session.inspect(&it.ssh, None).ok()).collect();

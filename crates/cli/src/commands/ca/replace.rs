@@ -20,7 +20,10 @@ pub(super) async fn run(context: &mut Context, args: &ReplaceCa) -> Result<u8, F
     let mut session = session::without_credentials(context, &args.ssh)?;
     let plan =
         replace_ca::prepare(&session, args, context.options.fleet.is_some()).map_err(unchanged)?;
-    let fleet = session.local.fleet.clone();
+    let mut fleet = plan.fleet.to_string();
+    if plan.fleet != session.local.fleet {
+        fleet = format!("{fleet} (as {} on this machine)", session.local.fleet);
+    }
     let hosts = join(plan.hosts());
     let action = match session.local.record.pending_ca {
         Some(_) => {

@@ -42,9 +42,10 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
     let fleet = planner.fleet;
     let name = host.name();
     if host.is_foreign(planner.ca) {
-        let cause =
-            format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
-        let foreign = planner.hosts.iter().filter(|it| it.is_foreign(planner.ca));
+        let foreign = planner
+            .hosts
+            .iter()
+            .filter(|it| it.is_foreign(planner.ca) && it.other_fleet(fleet).is_none());
         let next = format!(
             "select its fleet with `--fleet NAME`. If another admin has set it up, they can run this command, or give you \
              a copy of the fleet's folder for `deployinator fleets add {fleet} --from FOLDER`. \
@@ -52,7 +53,7 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
              services and secrets: `deployinator ca replace {}`. Everyone else then needs a new invitation",
             foreign.map(|it| it.ssh.to_string()).collect::<Vec<_>>().join(" ")
         );
-        return Err(host.refusal(&cause, &next));
+        return Err(host.foreign_refusal(fleet, &next));
     }
     if host.is_new() && planner.is_member(host) {
         let cause = format!("it is not set up, but fleet {fleet} already has a host named {name}");

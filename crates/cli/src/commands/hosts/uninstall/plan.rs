@@ -170,9 +170,13 @@ fn target(
     ca: Option<&str>,
 ) -> Result<Target, Failure> {
     let is_bare = host.facts.ca.is_none() && host.facts.version.is_none();
-    if host.is_foreign(ca) || (recorded.is_none() && is_bare) {
+    let next = "check its name, or select its fleet with `--fleet NAME`";
+    if host.is_foreign(ca) {
+        return Err(host.foreign_refusal(&session.local.fleet, next));
+    }
+    if recorded.is_none() && is_bare {
         let cause = format!("it is not a host of fleet {}", session.local.fleet);
-        return Err(host.refusal(&cause, "check its name, or select its fleet with `--fleet NAME`"));
+        return Err(host.refusal(&cause, next));
     }
     let is_member = host.facts.files.address().is_some_and(|address| {
         session.members.iter().flatten().any(|member| *member == (host.name(), address))
