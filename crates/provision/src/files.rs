@@ -264,7 +264,13 @@ pub(crate) fn is_secret(key: &str, value: &str) -> bool {
     key.contains(".environment.")
         || key.contains(".headers.")
         || value.split("://").skip(1).any(has_login)
-        || value.to_lowercase().contains("password=")
+        || ["password=", "token=", "secret=", "--password", "--token", "bearer "]
+            .iter()
+            .any(|word| value.to_lowercase().contains(word))
+        || ["\"-p", " -p"]
+            .iter()
+            .flat_map(|flag| value.split(flag).skip(1))
+            .any(|rest| !rest.starts_with(['"', ' ']))
 }
 
 pub(crate) fn parse(text: &str) -> Option<Table> {

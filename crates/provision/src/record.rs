@@ -64,12 +64,17 @@ pub struct SiteRecord {
     pub fronts: BTreeSet<HostId>,
     pub(crate) page: Option<String>,
     pub(crate) acme_root: Option<String>,
+    /// They stay here if an older command line has taken them off the site.
     pub(crate) directives: Option<String>,
-    /// An older command line has recreated the site without its directives.
-    pub(crate) is_exposed: bool,
+    /// The front hosts that still have another version of the site, with its digest.
+    pub(crate) lagging: BTreeMap<HostId, String>,
 }
 
 impl SiteRecord {
+    pub(crate) fn active_directives(&self) -> Option<&String> {
+        self.directives.as_ref().filter(|_| self.options.features.has_directives)
+    }
+
     pub(crate) fn new(options: Site) -> Self {
         Self {
             options,
@@ -77,7 +82,7 @@ impl SiteRecord {
             page: None,
             acme_root: None,
             directives: None,
-            is_exposed: false,
+            lagging: BTreeMap::new(),
         }
     }
 }

@@ -235,6 +235,9 @@ impl Inputs {
         if !args.rebuild {
             transaction.observe(|record| policy::observe(session, &status, record));
         }
+        if let Some(serial) = file.as_ref().and_then(|file| file.serial.as_ref()) {
+            transaction.continue_from(*serial.get_ref());
+        }
         let stored = &mut transaction.record;
         for host in hosts.iter().filter(|it| !it.is_new() && !it.is_foreign(ca.as_deref())) {
             if stored.host(&host.name()).is_none() {

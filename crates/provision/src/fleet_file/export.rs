@@ -2,13 +2,13 @@
 
 use std::fmt::Write as _;
 
-use api::Failure;
+use api::{Exit, Failure};
 use model::{HostId, Policy, ServiceName};
 use toml::{Table, Value};
 
 use super::{
     policy,
-    settings::{PORT_KEYS, Values, dotted, flatten, inline_values, key, lines},
+    settings::{PORT_KEYS, Values, dotted, flatten, inline_values, key, lines, parts},
 };
 use crate::{
     Session,
@@ -18,6 +18,8 @@ use crate::{
     record::{FleetRecord, HostRecord, Transaction},
 };
 
+const OMITTED: &str = "is set too, but may have a password.";
+
 pub async fn export(session: &Session) -> Result<String, Failure> {
     session.require_cluster()?;
     let mut transaction = Transaction::open(session, &session.select(&[])?)?;
@@ -25,10 +27,22 @@ pub async fn export(session: &Session) -> Result<String, Failure> {
     transaction.observe(|record| policy::observe(session, &status, record));
     // The serial reveals later changes only if the hosts know it.
     if !transaction.is_saved() {
+        if transaction.is_claimed() {
+            let text = "another command is changing the fleet, or was interrupted";
+            let next =
+                "wait for it, or repeat it; to keep the hosts as they are: `deployinator setup`";
+            return Err(Failure::new(Exit::Rejected, text, Some(next)));
+        }
         transaction.begin(session)?;
         transaction.commit(session)?;
     }
-    Ok(transaction.record.to_fleet_file(&session.frontend.policy_text(&Policy::default().into())))
+
+    let text =
+        transaction.record.to_fleet_file(&session.frontend.policy_text(&Policy::default().into()));
+    if text.contains(OMITTED) {
+        session.warn("the file's comments name values that it leaves out. To build other hosts from it, put those into an attachment");
+    }
+    Ok(text)
 }
 
 impl FleetRecord {
@@ -95,6 +109,17 @@ impl FleetRecord {
 
         let mut values = inline_values(&self.files_of(&host.name));
         values.retain(|key, value| stated.get(key) != Some(value));
+        // A site overrides the ports in the service's own file.
+        let of_sites = |key: &[String]| {
+            self.services.iter().any(|(name, it)| {
+                it.ports.is_some()
+                    && PORT_KEYS
+                        .iter()
+                        .any(|port| parts(key) == [&["service", name.as_str()], *port].concat())
+            })
+        };
+        let overrides = inline_values(&host.files.only(files::HOST_SETTINGS_FILE));
+        values.retain(|key, _| !of_sites(key) || overrides.contains_key(key));
         text + &table(&format!("[{name}.settings]"), values)
     }
 
@@ -170,7 +195,7 @@ fn table(header: &str, mut values: Values) -> String {
         .partition(|(key, value)| files::is_secret(&dotted(key), &value.to_string()));
     let mut text = format!("\n{header}\n{}", lines(&public));
     for key in secret.keys() {
-        let _ = writeln!(text, "# {} is set too, but may have a password.", dotted(key));
+        let _ = writeln!(text, "# {} {OMITTED}", dotted(key));
     }
     text
 }

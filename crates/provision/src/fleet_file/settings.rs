@@ -23,7 +23,7 @@ pub(crate) fn key(parts: &[&str]) -> Key {
     parts.iter().map(|part| (*part).to_owned()).collect()
 }
 
-fn parts(key: &[String]) -> Vec<&str> {
+pub(super) fn parts(key: &[String]) -> Vec<&str> {
     key.iter().map(String::as_str).collect()
 }
 
@@ -87,16 +87,27 @@ pub(crate) fn unset(files: &mut ConfigFiles, name: &str) {
     }
 }
 
+/// The probes and balancers to which `new` gives another `kind`.
+fn other_kinds(new: &Values, old: &Values) -> Vec<Key> {
+    let changed = new.iter().filter(|(key, value)| {
+        matches!(parts(key)[..], ["service", _, _, "kind"])
+            && old.get(*key).is_some_and(|it| it != *value)
+    });
+    changed.map(|(key, _)| key[..3].to_vec()).collect()
+}
+
+/// Whether the key would be invalid once `table` has another kind.
+fn depends_on_kind(key: &Key, table: &Key) -> bool {
+    key.starts_with(table) && parts(key)[2..] != ["probe", "timeout"]
+}
+
 fn set(files: &mut ConfigFiles, wanted: &Values, is_for_host: bool) {
     let current = |files: &ConfigFiles| {
         inline_values(&if is_for_host { files.clone() } else { files.shared() })
     };
-    // The keys of another kind of probe or balancer would be invalid.
-    for (key, value) in
-        wanted.iter().filter(|(key, _)| key.ends_with(&["kind".to_owned()]) && key[0] == "service")
-    {
-        if current(files).get(key).is_some_and(|old| old != value) {
-            unset(files, &dotted(&key[..key.len() - 1]));
+    for table in other_kinds(wanted, &current(files)) {
+        for key in current(files).keys().filter(|key| depends_on_kind(key, &table)) {
+            unset(files, &dotted(key));
         }
     }
 
@@ -253,6 +264,9 @@ impl FleetFile {
         let own = table.map(|it| flatten(&it.settings, &[])).unwrap_or_default();
         attachments.extend(table.iter().flat_map(|it| &it.files));
 
+        for table in other_kinds(&own, &shared) {
+            shared.retain(|key, _| !depends_on_kind(key, &table));
+        }
         set(files, &shared, false);
         set(files, &own, true);
         if let Some(added) = files.service_names().iter().find(|it| !services.contains(it)) {

@@ -114,20 +114,31 @@ fn import_site(
     fronts.retain(|name| hosts.iter().all(|host| host.name() != *name));
     fronts.extend(found.iter().flat_map(|site| site.fronts.clone()));
 
-    // Prefer a known front host, and among those one that was edited.
     let is_stranger = |site: &SiteRecord| site.fronts.is_disjoint(&stored.fronts);
-    let is_unedited =
-        |site: &SiteRecord| SiteRecord { fronts: stored.fronts.clone(), ..site.clone() } == stored;
-    let Some(mut site) = found.into_iter().min_by_key(|it| (is_stranger(it), is_unedited(it)))
-    else {
-        return Some(SiteRecord { fronts, ..stored });
+    let is_edited = |site: &&SiteRecord| {
+        let last_seen = site.fronts.first().and_then(|host| stored.lagging.get(host));
+        let has_known_front = found.iter().any(|it| !is_stranger(it));
+        site.digest() != stored.digest()
+            && last_seen != Some(&site.digest())
+            && !(is_stranger(site) && has_known_front)
     };
-
-    let is_lost = stored.options.features.has_directives && !site.options.features.has_directives;
-    site.is_exposed = is_lost && (stored.is_exposed || is_stranger(&site));
-    site.options.features.has_directives |= site.is_exposed;
-    site.directives =
-        site.directives.or(stored.directives).filter(|_| site.options.features.has_directives);
+    let mut site = found.iter().find(is_edited).unwrap_or(&stored).clone();
+    // An older command line recreates a lost site without its directives.
+    site.options.features.has_directives |=
+        is_stranger(&site) && stored.options.features.has_directives;
+    site.directives = site.directives.or(stored.directives);
     site.acme_root = site.acme_root.or(stored.acme_root).filter(|_| site.options.has_acme_root);
-    Some(SiteRecord { fronts, ..site })
+
+    let mut lagging = stored.lagging;
+    lagging.extend(found.iter().filter_map(|it| Some((it.fronts.first()?.clone(), it.digest()))));
+    lagging.retain(|host, digest| fronts.contains(host) && *digest != site.digest());
+    Some(SiteRecord { fronts, lagging, ..site })
+}
+
+impl SiteRecord {
+    fn digest(&self) -> String {
+        let content =
+            serde_json::json!([self.options, self.page, self.acme_root, self.active_directives()]);
+        super::view::digest(&content.to_string())
+    }
 }

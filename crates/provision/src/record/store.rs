@@ -27,6 +27,8 @@ use crate::{
 pub const SPARE_FILE: &str = "record.json";
 const HOST_PATH: &str = "/var/lib/deployinator/record.json";
 const VERSION: u64 = 1;
+/// Begins the claim of a command that has not finished.
+const OPEN: &str = "open-";
 /// Precedes the digest that stands in for another host's file.
 const WITHHELD: &str = "withheld sha256:";
 
@@ -89,6 +91,17 @@ impl FleetRecord {
 
     pub(crate) fn copy_for(&self, host: &HostId) -> Self {
         self.withhold(&self.files_of(host))
+    }
+
+    /// Takes from an unconfirmed copy what no import could bring back.
+    fn take_directives(&mut self, newer: &Self) {
+        self.serial = newer.serial;
+        for site in newer.services.values().filter_map(|it| it.site.as_ref()) {
+            let own = &mut self.services.entry(site.options.service.clone()).or_default().site;
+            if site.fronts.is_empty() && own.iter().all(|it| it.directives.is_none()) {
+                *own = Some(site.clone());
+            }
+        }
     }
 
     /// The newest copy that this machine has written, or that most hosts have: a single host could
@@ -155,7 +168,17 @@ impl Transaction {
         let ca = session.local.ca_certificate()?;
         let mut members: Vec<&Host> =
             hosts.iter().filter(|it| !it.is_new() && !it.is_foreign(ca.as_deref())).collect();
-        let stored = FleetRecord::choose(spare(&session.local)?, &members);
+        let mut voters = members.clone();
+        voters.retain(|host| session.members.is_err() || session.is_member(&host.name()));
+        let mut stored = FleetRecord::choose(spare(&session.local)?, &voters);
+        for host in voters {
+            if let Some(copy) = host.facts.record.as_ref().filter(|it| it.serial > stored.serial) {
+                session.warn_once(&format!(
+                    "most hosts lack the newer record of {}, so each keeps its own settings. Compare them: `deployinator setup --export`", host.name()
+                ));
+                stored.take_directives(copy);
+            }
+        }
         members.retain(|host| !stored.is_returning(host));
 
         let mut record = stored.clone();
@@ -167,14 +190,23 @@ impl Transaction {
             session.progress("keeping these changes, which were made on the hosts:");
             edits.iter().for_each(|line| session.progress(&format!("  {line}")));
         }
-        for site in record.served_sites().filter(|site| site.is_exposed) {
-            session.warn_once(&format!(
-                "{} has lost its directives; `deployinator setup` restores them",
-                site.options.urls()
-            ));
+        for site in record.served_sites() {
+            let service = &site.options.service;
+            if site.directives.is_some() && site.active_directives().is_none() {
+                session.warn_once(&format!(
+                    "the site of {service} has lost its directives. Pass them again, or confirm that: `deployinator setup --service {service} --disable directives`"
+                ));
+            }
+            for host in site.lagging.keys() {
+                session.warn_once(&format!("the site of {service} on {host} lacks its recorded options or directives until `deployinator setup` has run"));
+            }
         }
 
         record.stamp(&stored);
+        if record.hosts.is_empty() {
+            // After a rebuild, the last fleet file is not stale.
+            record.changed_at.clear();
+        }
         Ok(Self { imported: record.clone(), record, hosts: hosts.to_vec() })
     }
 
@@ -183,6 +215,21 @@ impl Transaction {
         change(&mut self.record);
         self.record.stamp(&self.imported);
         self.imported = self.record.clone();
+    }
+
+    /// Lets the hosts' first record continue the serial of a fleet file.
+    pub(crate) fn continue_from(&mut self, serial: u64) {
+        if self.hosts.iter().all(|host| host.facts.record.is_none()) {
+            // Building a new fleet is the change that leads to the file's serial.
+            let serial = serial.saturating_sub(self.record.hosts.is_empty().into());
+            self.record.serial = self.record.serial.max(serial);
+            self.imported.serial = self.record.serial;
+        }
+    }
+
+    /// Whether another command is running, or was interrupted.
+    pub(crate) fn is_claimed(&self) -> bool {
+        self.hosts.iter().any(|host| host.facts.claim.starts_with(OPEN))
     }
 
     /// Whether every host has the record as it is.
@@ -195,6 +242,12 @@ impl Transaction {
     pub fn begin(&mut self, session: &Session) -> Result<(), Failure> {
         for host in self.hosts.iter().filter(|host| !host.is_new()) {
             session.expect_claim(&host.ssh, Some(host.facts.claim.clone()));
+        }
+        let spare = session.local.folder.join(SPARE_FILE);
+        if self.imported.hosts.is_empty() && spare.exists() {
+            // A rebuild may leave out settings of which this is the last copy.
+            let copy = spare.with_extension(format!("before-{}.json", self.imported.serial));
+            fs::copy(&spare, &copy).map_err(failed("write", &copy))?;
         }
         if self.imported.hosts.is_empty() || session.local.record.rebuild.is_some() {
             return Ok(());
@@ -224,7 +277,11 @@ impl Transaction {
         let sites = record.served_sites().map(|it| (&it.options.service, &it.options.domains));
         let domains = json!(sites.collect::<BTreeMap<_, _>>()).to_string();
         // The final claim stops a command that inspected the hosts while this one changed them.
-        let claim = format!("{:x}", RandomState::new().hash_one(record.serial));
+        let claim = format!(
+            "{}{:x}",
+            if is_final { "" } else { OPEN },
+            RandomState::new().hash_one(record.serial)
+        );
 
         for host in self.hosts.iter_mut().filter(|host| record.host(&host.name()).is_some()) {
             let copy = record.copy_for(&host.name());
@@ -242,7 +299,13 @@ impl Transaction {
                 }
                 host.facts.record = Some(copy);
             }
-            session.run(&host.ssh, "save the fleet's record", &requests)?;
+            match session.run(&host.ssh, "save the fleet's record", &requests) {
+                // A full disk must not block the commands that free or remove the host.
+                Err(error) if error.fault == crate::ssh::Fault::Write => {
+                    session.warn_once(&Failure::from(error).text)
+                }
+                result => drop(result?),
+            }
             session.expect_claim(&host.ssh, Some(claim.clone()));
         }
 

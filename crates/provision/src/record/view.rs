@@ -36,6 +36,8 @@ pub(crate) struct Difference {
     place: Place,
     old: Option<String>,
     new: Option<String>,
+    /// For a replaced attachment, the digests of its old and new content.
+    versions: Option<[String; 2]>,
 }
 
 impl Difference {
@@ -52,15 +54,19 @@ impl FleetRecord {
     /// Gives the record the next serial if it differs from its predecessor.
     pub(crate) fn stamp(&mut self, previous: &Self) {
         if self != previous {
-            self.serial = previous.serial + 1;
+            self.serial = previous.serial.saturating_add(1);
             for difference in differences(previous, self) {
                 self.changed_at.insert(difference.id(), self.serial);
+                // Git may ignore an attachment, so it can be stale at any serial.
+                self.changed_at.extend(difference.versions.map(|[old, _]| (old, u64::MAX)));
             }
         }
     }
 
     pub(crate) fn has_changed_since(&self, serial: u64, difference: &Difference) -> bool {
-        self.changed_at.get(&difference.id()).is_some_and(|changed| *changed > serial)
+        let is_later =
+            |id: &String| self.changed_at.get(id).is_some_and(|changed| *changed > serial);
+        is_later(&difference.id()) || difference.versions.iter().any(|[_, new]| is_later(new))
     }
 
     /// Each value, and whether it may be shown.
@@ -128,11 +134,11 @@ impl SiteRecord {
     /// The key, the name on a front host, and the content of each file.
     pub(crate) fn attachments(&self) -> impl Iterator<Item = (&'static str, String, &String)> {
         let all = [
-            ("directives", self.options.directives_file(), &self.directives),
-            ("maintenance_page", self.options.page_file(), &self.page),
-            ("acme_root", self.options.root_file(), &self.acme_root),
+            ("directives", self.options.directives_file(), self.active_directives()),
+            ("maintenance_page", self.options.page_file(), self.page.as_ref()),
+            ("acme_root", self.options.root_file(), self.acme_root.as_ref()),
         ];
-        all.into_iter().filter_map(|(key, name, text)| Some((key, name, text.as_ref()?)))
+        all.into_iter().filter_map(|(key, name, text)| Some((key, name, text?)))
     }
 }
 
@@ -148,7 +154,15 @@ pub(crate) fn differences(before: &FleetRecord, after: &FleetRecord) -> Vec<Diff
         let old = before.get(place);
         let new = after.get(place);
         if old.map(|(value, _)| value) != new.map(|(value, _)| value) {
+            let is_attachment = place.0.starts_with("file ") || place.0.ends_with(".directives");
+            let version = |(text, _): &(String, bool)| {
+                digest(&format!("{}@{} {text}", place.0, join(&place.1)))
+            };
             differences.push(Difference {
+                versions: old
+                    .zip(new)
+                    .filter(|_| is_attachment)
+                    .map(|(old, new)| [old, new].map(version)),
                 place: place.clone(),
                 old: old.map(show),
                 new: new.map(show),
@@ -161,7 +175,7 @@ pub(crate) fn differences(before: &FleetRecord, after: &FleetRecord) -> Vec<Diff
 /// One line for each change, with the hosts that share it.
 pub(crate) fn describe<'a>(differences: impl IntoIterator<Item = &'a Difference>) -> Vec<String> {
     let mut groups: BTreeMap<_, Vec<&HostId>> = BTreeMap::new();
-    for Difference { place: (key, host), old, new } in differences {
+    for Difference { place: (key, host), old, new, .. } in differences {
         let line = match (old, new) {
             (Some(old), Some(new)) if old == new => format!("~ {key} changes"),
             (Some(old), Some(new)) => format!("~ {key} = {old} → {new}"),

@@ -176,6 +176,17 @@ pub(super) fn difference(
     stored: &FleetRecord,
     plan: &Plan,
 ) -> Result<Vec<String>, Failure> {
+    for host in plan.hosts.iter().map(|it| &it.host).filter(|it| it.facts.record.is_some()) {
+        let name = host.name();
+        if session.members.is_ok() && !session.is_member(&name) {
+            let cause = format!(
+                "{name} was removed from the fleet; to take it back: `deployinator setup {}`",
+                host.ssh
+            );
+            return Err(file.refusal(&["host", name.as_str()], &cause));
+        }
+    }
+
     let mut wanted = plan.record.clone();
     let mut current = stored.clone();
     let default = session.frontend.policy_text(&model::Policy::default().into());
@@ -189,6 +200,13 @@ pub(super) fn difference(
 
     let differences = view::differences(&current, &wanted);
     let serial = file.serial.as_ref().map_or(u64::MAX, |it| *it.get_ref());
+    if file.serial.is_some() && serial > stored.serial && !stored.hosts.is_empty() {
+        let cause = format!(
+            "the fleet is only at serial {}; take the line from `deployinator setup --export`",
+            stored.serial
+        );
+        return Err(file.refusal(&["serial"], &cause));
+    }
     let undone =
         view::describe(differences.iter().filter(|it| stored.has_changed_since(serial, it)));
     if !undone.is_empty() {
@@ -196,7 +214,7 @@ pub(super) fn difference(
             "these keys have changed since serial {serial}, and the file would overwrite them:\n  {}",
             undone.join("\n  ")
         );
-        let next = "take the values that you want to keep, and the serial, from `deployinator setup --export`";
+        let next = "take the values that you want to keep, and the serial, from `deployinator setup --export`. Get a replaced attachment from its author; to go back to yours, add a comment to it";
         return Err(Failure { next: Some(next.into()), ..file.refusal(&["serial"], &cause) });
     }
 

@@ -396,9 +396,9 @@ impl Planner<'_> {
         let mut first =
             oldest.map_or_else(|| stored.files.clone(), |it| stored.files_of(it).shared());
         if self.file.is_some() {
-            first.0.retain(|file, _| {
+            first.0.retain(|file, text| {
                 !files::is_attachment(file)
-                    || names().all(|it| stored.files_of(it).0.contains_key(file))
+                    || names().all(|it| stored.files_of(it).0.get(file) == Some(text))
             });
         }
         if self.args.only || self.file.is_some() {

@@ -100,7 +100,7 @@ impl Planner<'_> {
             site: Site { ports: ports.into_iter().collect(), ..site.options.clone() },
             page: site.page.clone(),
             acme_root: site.acme_root.clone(),
-            directives: site.directives.clone(),
+            directives: site.active_directives().cloned(),
             is_requested: self.request(name).is_some_and(|it| it.fronts.contains(front)),
             peers: peers(site, front, plans),
             is_new: self.is_new_site(name),

@@ -9,7 +9,7 @@ use super::Planner;
 use crate::{
     caddy::{DEFAULT_PAGE, Features, Site},
     join,
-    options::DEFAULT_ACME,
+    options::{DEFAULT_ACME, Feature},
     record::{FleetRecord, SiteRecord},
     setup::https::SiteRequest,
 };
@@ -29,7 +29,7 @@ impl Planner<'_> {
                 service.remove();
                 service.site.iter_mut().for_each(|site| site.fronts.clear());
             }
-            service.site.iter_mut().for_each(|site| site.is_exposed = false);
+            service.site.iter_mut().for_each(|site| site.lagging.clear());
         }
         for request in self.sites {
             let place = ["service", request.service.as_str(), "site", "domains"];
@@ -86,7 +86,7 @@ impl Planner<'_> {
             .directives
             .clone()
             .or(site.directives)
-            .filter(|_| site.options.features.has_directives);
+            .filter(|_| !options.features.disable.contains(&Feature::Directives));
         record.services.entry(name.clone()).or_default().site = Some(site);
         Ok(())
     }
@@ -94,7 +94,7 @@ impl Planner<'_> {
     /// A missing site is no error, so that an interrupted run can be repeated.
     fn remove_site(&self, name: &ServiceName, record: &mut FleetRecord) -> Result<(), Failure> {
         let service = record.services.entry(name.clone()).or_default();
-        service.site = None;
+        service.site.iter_mut().for_each(|site| site.fronts.clear());
         service.ports = None;
 
         for host in self.hosts {

@@ -132,3 +132,10 @@ fn ignore_file_has_a_size_limit_and_odd_spaces_are_named() {
     File::create(root.path().join(IGNORE_FILE)).unwrap().set_len(3 << 30).unwrap();
     assert!(Folder::open(root.path(), &[]).err().unwrap().text.contains("larger than the limit"));
 }
+
+#[test]
+fn attachments_of_a_fleet_file_count_as_credentials() {
+    let fleet = "version = 1\nfleet = 'prod'\nservice.web.site.directives = 'web.caddy'";
+    let root = folder(&[("deploy/prod.toml", fleet), ("deploy/web.caddy", "")]);
+    assert_eq!(open(&root, &[]).credentials().collect::<Vec<_>>(), ["deploy/web.caddy"]);
+}

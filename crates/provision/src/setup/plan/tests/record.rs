@@ -239,3 +239,51 @@ fn policy_keeps_the_keys_and_gates_that_the_file_lacks() {
     let merged = read(&text).unwrap().policy(&"blog".parse().unwrap(), &policy(1, 1)).unwrap();
     assert_eq!(merged, Some(config::policy(&policy(2, 2), "").unwrap()));
 }
+
+#[test]
+fn edit_of_one_front_host_survives_repeated_imports() {
+    let mut fleet = Fleet::from_file(FILE);
+    fleet.apply_with("h1 --service web --front h2");
+    fleet.hosts[1].facts.caddy.files.insert("web.directives".into(), "new".into());
+    fleet.record = fleet.imported();
+    fleet.apply_with("");
+    assert_eq!([fleet.directives(0), fleet.directives(1)], [Some("new"); 2]);
+
+    let wanted = fleet.plan_file(FILE).unwrap().record;
+    let differences = view::differences(&fleet.record, &wanted);
+    assert!(
+        fleet.record.has_changed_since(fleet.record.serial, &differences[0]),
+        "the old attachment is stale"
+    );
+}
+
+#[test]
+fn only_disable_deletes_directives() {
+    let mut fleet = Fleet::from_file(FILE);
+    for expected in [Some(PASSWORD), None] {
+        fleet.apply_with("h1 --service web --no-domain");
+        fleet.apply_with(SHOP);
+        assert_eq!(fleet.directives(0), expected);
+        fleet.apply_with("--service web --disable directives");
+    }
+}
+
+#[test]
+fn host_can_have_another_kind_of_probe() {
+    let text = format!("{FILE}settings.probe = {{ kind = 'http', path = '/' }}");
+    let mut fleet = Fleet::from_file(&text);
+    let text = text.replace("agent.zone = \"b\"", "service.blog.probe.kind = 'tcp'");
+    fleet.apply_file(&text);
+    assert_unchanged(&fleet.plan_file(&text).unwrap());
+}
+
+#[test]
+fn arguments_with_passwords_are_secret() {
+    for (value, expected) in [
+        (r#"["dump", "-px"]"#, true),
+        ("https://a:b@c/", true),
+        (r#"["dump", "-p", "5432"]"#, false),
+    ] {
+        assert_eq!(files::is_secret("service.web.before_migrate", value), expected, "{value}");
+    }
+}
