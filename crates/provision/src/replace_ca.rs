@@ -50,7 +50,6 @@ pub fn prepare(session: &Session, args: &ReplaceCa, is_named: bool) -> Result<Pl
     }
     let admin = args.admin.clone().unwrap_or_else(|| local.own_admin());
     let ca = local.ca_certificate().ok().flatten();
-    plan::check_owner(&hosts, &local.fleet, ca.as_deref())?;
     let plan = Plan::new(hosts, args, admin)?;
     plan.check_folder(&local.fleet, &local.record, ca.as_deref(), is_named)?;
     let is_left_out = |it: &&RecordedHost| {

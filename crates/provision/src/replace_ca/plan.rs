@@ -107,6 +107,15 @@ impl Plan {
         ca: Option<&str>,
         is_named: bool,
     ) -> Result<(), Failure> {
+        // One host is enough, because the others may have missed a new CA.
+        let is_ours = self.edits.iter().any(|Edit { host, .. }| {
+            !host.is_foreign(ca) || host.facts.saved_as.as_deref() == Some(name.as_str())
+        });
+        let saved = self.edits.iter().find(|edit| edit.host.facts.saved_as.is_some());
+        if let Some(edit) = saved.filter(|_| !is_ours) {
+            return Err(edit.host.foreign_refusal(name, ONE_FLEET_HINT));
+        }
+
         let is_known = |Edit { host, .. }: &Edit| {
             !host.is_foreign(ca) || record.hosts.iter().any(|it| it.ssh == host.ssh)
         };
@@ -152,26 +161,6 @@ impl SurveyedHost {
         seen.chain(self.host.facts.files.listed_hosts())
             .chain(self.host.facts.files.host())
             .collect()
-    }
-}
-
-/// Refuses the hosts of a fleet that is saved under a name other than `selected`.
-pub(super) fn check_owner(
-    hosts: &[SurveyedHost],
-    selected: &HostId,
-    ca: Option<&str>,
-) -> Result<(), Failure> {
-    let is_ours = |SurveyedHost { host, .. }: &SurveyedHost| {
-        (!host.is_new() && !host.is_foreign(ca))
-            || host.facts.saved_as.as_deref() == Some(selected.as_str())
-    };
-    // One host is enough: the others may have missed a new CA, and `Plan::new` refuses a mixture.
-    if hosts.iter().any(is_ours) {
-        return Ok(());
-    }
-    match hosts.iter().find(|it| it.host.facts.saved_as.is_some()) {
-        Some(it) => Err(it.host.foreign_refusal(selected, ONE_FLEET_HINT)),
-        None => Ok(()),
     }
 }
 

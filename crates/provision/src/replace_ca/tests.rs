@@ -83,17 +83,16 @@ fn the_admin_gets_a_role_and_the_others_are_listed() {
 
 #[test]
 fn a_fleet_saved_under_another_name_is_refused() {
-    let mut hosts = [host(1, &[]), host(2, &[])];
-    assert!(plan::check_owner(&hosts, &id("staging"), None).is_ok());
+    let mut plan = plan(vec![host(1, &[]), host(2, &[])], &[], "ann").unwrap();
+    plan.edits[0].host.facts.saved_as = Some("shop".into());
+    plan.edits[1].host.facts.ca = Some("new CA".into());
+    let check = |name, ca| plan.check_folder(&id(name), &Record::new(id("ann")), ca, true);
 
-    hosts[0].host.facts.saved_as = Some("shop".into());
-    let failure = plan::check_owner(&hosts, &id("staging"), None).unwrap_err();
+    let failure = check("staging", None).unwrap_err();
     assert!(failure.text.contains("fleet prod (saved here as shop)"), "{failure:?}");
     assert!(failure.next.unwrap().contains("`--fleet shop`"));
-    assert!(plan::check_owner(&hosts, &id("shop"), None).is_ok());
-
-    hosts[1].host.facts.ca = Some("new CA".into());
-    assert!(plan::check_owner(&hosts, &id("prod"), Some("new CA")).is_ok(), "h1 missed the new CA");
+    assert!(check("shop", None).is_ok());
+    assert!(check("prod", Some("new CA")).is_ok(), "h1 has missed the new CA");
 }
 
 #[test]
