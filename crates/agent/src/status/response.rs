@@ -1,7 +1,7 @@
 //! `status`: the state of each service, from the replica and the status reports that the leader has
 //! received.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, fs, time::Duration};
 
 use api::{Stale, brief, failure_to_wire, millis, v1};
 use model::{
@@ -62,9 +62,11 @@ pub(crate) fn status_of(
         .services
         .iter()
         .filter(|(name, service)| only.map_or(!service.is_removed(), |only| only == *name));
+    let mut sites = read_sites(context);
     let (mut system, services): (Vec<_>, Vec<_>) = services
         .map(|(name, service)| {
-            service_status(context, fleet, name, service, view.as_ref(), is_brief)
+            let domains = sites.remove(name).unwrap_or_default();
+            service_status(context, fleet, name, service, domains, view.as_ref(), is_brief)
         })
         .partition(v1::ServiceStatus::is_system);
     let (stale, stale_reason, missing) = Stale::fields(stale);
@@ -105,11 +107,19 @@ pub(crate) fn status_of(
     })
 }
 
+/// The domains of each service. The command line replaces the file without a reload, so it is not
+/// cached. It is only for display, so a missing or damaged file is not an error.
+fn read_sites(context: &Context) -> BTreeMap<ServiceName, Vec<String>> {
+    let json = fs::read(context.state.path().join("sites.json")).unwrap_or_default();
+    serde_json::from_slice(&json).unwrap_or_default()
+}
+
 fn service_status(
     context: &Context,
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,
+    domains: Vec<String>,
     view: Option<&LeaderView>,
     is_brief: bool,
 ) -> v1::ServiceStatus {
@@ -141,6 +151,7 @@ fn service_status(
 
     v1::ServiceStatus {
         service: name.to_string(),
+        domains,
         policy: Some(service.policy.clone().into()),
         active: service.active().map(with_gates),
         next: service.next().map(with_gates),

@@ -25,6 +25,7 @@ use super::{
 const MAX_LISTED_QUARANTINES: usize = 3;
 /// Maximum number of hosts to list per notice.
 const MAX_LISTED_HOSTS: usize = 6;
+const MAX_LISTED_DOMAINS: usize = 3;
 
 /// Options for rendering a status.
 #[derive(Debug, Clone, Copy)]
@@ -317,6 +318,10 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
             line(&format!("joint push, in this order: {}", active.joint.join(", ")));
         }
         active.downtime.iter().for_each(|downtime| line(&paint.busy(downtime_line(*downtime))));
+    }
+    if !service.domains.is_empty() {
+        let limit = if options.all { service.domains.len() } else { MAX_LISTED_DOMAINS };
+        line(&format!("domains: {}", join_truncated(&service.domains, limit)));
     }
     if let (Some(release), Some(commit)) = (&service.completed, service.commit()) {
         // While hosts may run different releases, name the release that the commit belongs to.

@@ -194,6 +194,7 @@ pub(crate) fn service() -> ServiceStatus {
         last_good_push: 0,
         probation: None,
         rollback_advice: None,
+        domains: Vec::new(),
         rollback_target: None,
         rolled_back: Vec::new(),
         git_rev: None,

@@ -3,6 +3,7 @@
 mod commits;
 mod condition;
 mod diagnosis;
+mod domains;
 mod logs;
 mod metrics;
 pub(crate) mod notifications;
