@@ -4,14 +4,11 @@ use api::{Exit, Failure};
 use model::HostId;
 
 /// The advice for a fleet of which no host answers.
-pub const REBUILD_HINT: &str = "if all hosts are permanently gone, repeat your first setup command for one new host with \
-     `--rebuild`, and with `--from FILE` if you have a cluster backup";
+pub const RECOVER_HINT: &str = "if hosts or their state are lost: `deployinator recover`";
 
 /// The advice for a host that SSH cannot reach.
 pub fn lost_host_hint(name: &HostId) -> String {
-    format!(
-        "if `deployinator hosts list` shows it as unreachable, and it is gone: `deployinator hosts remove {name} --reason WHY`"
-    )
+    format!("if it is gone, and powered off: `deployinator recover --lost {name}`")
 }
 
 /// Adds a note that no host was changed. For failures that occur before the first change.

@@ -22,6 +22,7 @@ pub mod options;
 mod packages;
 pub mod programs;
 pub mod record;
+pub mod recover;
 pub mod replace_ca;
 mod request;
 pub mod saved_fleets;
@@ -30,7 +31,7 @@ pub mod setup;
 mod ssh;
 
 pub use self::{
-    failures::{REBUILD_HINT, collect_all, incomplete, lost_host_hint, unchanged},
+    failures::{RECOVER_HINT, collect_all, incomplete, lost_host_hint, unchanged},
     network::resolve,
     request::Request,
     session::{Frontend, Meter, Session},

@@ -256,7 +256,7 @@ impl LocalState {
         let folder = self.ca_folder();
         let authority = Authority::open(&folder).map_err(|error| {
             let next = "certificates need the CA's key: if you keep ca.key offline, put it back for this run. \
-                        If it is lost: `deployinator ca replace`";
+                        If it is lost: `deployinator recover --replace-ca`";
             Failure::new(Exit::Usage, Chain(&error).to_string(), Some(next))
         })?;
         if let Some(expiry) = authority.expiry().filter(|expiry| expiry.has_passed()) {
@@ -379,7 +379,7 @@ fn missing(name: &str, file: &Path, otherwise: &str) -> Failure {
         format!("fleet {name} was not set up from this machine: {} is missing", file.display());
     let next = format!(
         "if another machine has set it up, take over with a copy of that folder: `deployinator fleets add {name} --from FOLDER`; \
-         if that folder is lost: `deployinator ca replace USER@HOST...`; {otherwise}"
+         if that folder or a host is lost: `deployinator recover USER@HOST...`; {otherwise}"
     );
     Failure::new(Exit::Rejected, text, Some(&next))
 }

@@ -91,6 +91,9 @@ pub struct Setup {
     /// With `rebuild`: the host gets all services, settings and sites of the spare record.
     #[arg(skip)]
     pub restores_record: bool,
+    /// The host for the sites that have lost all their front hosts.
+    #[arg(skip)]
+    pub spare_front: Option<HostId>,
     /// How long to wait for all hosts to join the cluster, and for a certificate.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub timeout: Duration,

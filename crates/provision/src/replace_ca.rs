@@ -77,6 +77,11 @@ fn survey(session: &Session, ssh: &Destination) -> Result<SurveyedHost, Failure>
 
 /// Succeeds only if no host of the cluster trusts another CA.
 pub async fn apply(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
+    install(session, plan).await?;
+    finish(session, plan).await
+}
+
+pub(crate) async fn install(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
     session.local.begin_ca_replacement(&plan.fleet)?;
     let hosts = plan.edits.iter().map(|edit| recorded_host(session, edit)).collect();
     session.local.record.formed = true;
@@ -86,7 +91,11 @@ pub async fn apply(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
             text: format!("{}\n  the old CA may still be trusted", failure.text),
             ..failure
         })
-    })?;
+    })
+}
+
+/// Fails while the cluster has a host that `install` has left out.
+pub(crate) async fn finish(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
     verify(session, plan).await.map_err(incomplete)?;
     session.local.record.pending_ca = None;
     session.local.save().map_err(incomplete)
@@ -137,7 +146,7 @@ async fn change_hosts(session: &mut Session, plan: &Plan) -> Result<(), Failure>
     Ok(())
 }
 
-fn trust(cas: &str) -> Request<'_> {
+pub(crate) fn trust(cas: &str) -> Request<'_> {
     Request::Write { path: format!("{TLS_DIR}/ca.crt"), mode: PRIVATE, content: cas.as_bytes() }
 }
 
@@ -207,6 +216,8 @@ async fn verify(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
     })?;
     let members = cluster.hosts.iter().filter_map(|it| it.host.parse().ok());
     let mut remaining = plan.skipped.clone();
+    // Only a current answer shows that a skipped host has been removed since.
+    remaining.retain(|_| cluster.stale);
     remaining.extend(members.filter(|name| plan.hosts().all(|changed| changed != *name)));
     let Some(first) = remaining.first() else { return Ok(()) };
     let text = format!(
@@ -215,9 +226,11 @@ async fn verify(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
         join(&remaining)
     );
     let next = match cluster.stale {
-        true => "get a majority back, as `deployinator status` describes".to_owned(),
+        true => format!(
+            "if {first} is gone, and powered off: `deployinator recover --lost {first} --replace-ca`"
+        ),
         false => format!(
-            "name each as USER@HOST; or if it is gone, remove it: `deployinator hosts remove {first} --reason WHY`"
+            "name each as USER@HOST; or if it is gone, remove it: `deployinator recover --lost {first} --replace-ca`"
         ),
     };
     Err(Failure::new(Exit::Failed, text, Some(&next)))

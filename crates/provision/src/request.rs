@@ -17,6 +17,12 @@ pub enum Request<'a> {
     ShowCluster {
         socket: String,
     },
+    /// Reports the identity, cluster, bans and free space of this state directory's agent.
+    InspectState(String),
+    /// Runs `reset-cluster`, which leaves an intact log alone.
+    ResetDamagedLog(String),
+    /// Does the same to an intact log. The agent must be stopped.
+    SetLogAside(String),
     /// Reports the path if it is a regular file.
     FindFile(&'a str),
     /// Replaces a file atomically.
@@ -169,6 +175,9 @@ impl<'a> Request<'a> {
             Self::Claim(mark) => line("claim", mark),
             Self::ExpectClaim(mark) => line("expect-claim", mark),
             Self::ShowCluster { socket } => line("show-cluster", socket),
+            Self::InspectState(folder) => line("inspect-state", folder),
+            Self::ResetDamagedLog(folder) => line("reset-damaged-log", folder),
+            Self::SetLogAside(folder) => line("set-log-aside", folder),
             Self::FindFile(path) => line("find-file", path),
             Self::Write { path, .. } => line("write", path),
             Self::Remove(path) => line("remove", path),

@@ -12,7 +12,7 @@ use config::Settings;
 use model::HostId;
 
 use crate::{
-    HostError, REBUILD_HINT, Report, Request, cluster, collect_all,
+    HostError, RECOVER_HINT, Report, Request, cluster, collect_all,
     facts::{Facts, Host},
     join,
     local::{LocalState, RecordedHost, failed},
@@ -202,13 +202,7 @@ impl Session {
     pub fn inspect_recorded(&self, hosts: &[RecordedHost]) -> Result<Vec<Host>, Failure> {
         collect_all(hosts.iter().map(|RecordedHost { name, ssh, .. }| {
             self.inspect(ssh, None).map_err(|failure| {
-                let remedy = if self.members.is_ok() {
-                    lost_host_hint(name)
-                } else {
-                    format!(
-                        "if another host is left, `deployinator status` shows the way back; {REBUILD_HINT}"
-                    )
-                };
+                let remedy = lost_host_hint(name);
                 let next = failure.next.into_iter().chain([remedy]).collect::<Vec<_>>().join("; ");
                 Failure { next: Some(next), ..failure }
             })
@@ -269,8 +263,8 @@ impl Session {
         collect_all(hosts.into_iter().zip(&selected).map(|(host, RecordedHost { name, .. })| {
             if host.is_new() || host.is_foreign(ca.as_deref()) || host.name() != *name {
                 let next = match self.members {
-                    Ok(_) => format!("if {name} is gone: `deployinator hosts remove {name} --reason WHY`"),
-                    Err(_) if host.is_new() => REBUILD_HINT.to_owned(),
+                    Ok(_) => lost_host_hint(name),
+                    Err(_) if host.is_new() => RECOVER_HINT.to_owned(),
                     Err(_) => {
                         "if another admin has replaced the CA, ask them for a copy of the fleet's folder"
                             .to_owned()

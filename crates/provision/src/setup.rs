@@ -104,7 +104,7 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
         if record.hosts.iter().all(|host| Some(&host.ssh) == new) {
             return usage(
                 "the rebuild of this fleet is unfinished",
-                "repeat the command that had `--rebuild`",
+                "repeat the `recover` command, or the one that had `--rebuild`",
             );
         }
         // The old hosts are still recorded, so the rebuild has started no agent.
@@ -331,6 +331,15 @@ async fn site_requests(
             let mut request = SiteRequest::new(name.clone());
             request.options.fronts = hosts.iter().map(Host::name).collect();
             sites.push(request);
+        }
+    }
+    if let Some(front) = &args.spare_front {
+        for (name, service) in stored.services.iter().filter(|(_, it)| !it.hosts.is_empty()) {
+            if service.active_site().is_some_and(|site| site.fronts.is_empty()) {
+                let mut request = SiteRequest::new(name.clone());
+                request.options.fronts = vec![front.clone()];
+                sites.push(request);
+            }
         }
     }
 

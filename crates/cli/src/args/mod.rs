@@ -31,6 +31,7 @@ mod people;
 mod policy;
 mod push;
 mod quarantine;
+mod recover;
 mod remove;
 mod restart;
 mod rollback;
@@ -79,6 +80,7 @@ pub(crate) use self::{
     policy::*,
     push::*,
     quarantine::*,
+    recover::*,
     remove::*,
     restart::*,
     rollback::*,
@@ -264,6 +266,8 @@ pub(crate) enum Command {
     /// Show or set the rollout policy of a service.
     #[command(subcommand)]
     Policy(Policy),
+    /// Repair a fleet from setup after the loss of a host, a log or your laptop.
+    Recover(Box<RecoverFleet>),
     /// Show, bootstrap, back up or recover the cluster.
     #[command(subcommand)]
     Cluster(Cluster),

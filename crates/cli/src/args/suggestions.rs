@@ -23,7 +23,7 @@ const SUGGESTIONS: &[(&[&str], &[&str])] = &[
     (&["host", "nodes", "node", "agents", "members"], &["hosts list", "cluster show"]),
     (&["migrate", "migrations"], &["migration show"]),
     (&["config", "settings", "set"], &["policy show", "policy set"]),
-    (&["backup", "recover", "restore"], &["cluster backup", "cluster recover"]),
+    (&["backup", "restore"], &["cluster backup", "recover", "cluster recover"]),
 ];
 
 /// Adds suggestions to an unknown-command error.

@@ -17,6 +17,7 @@ use provision::{
 };
 use tls::{Authority, AuthorityError, Kind};
 
+pub(super) use self::replace::locked_out;
 use super::{Context, shared::session};
 use crate::{
     args::{self, GlobalOptions},

@@ -25,6 +25,7 @@ mod people;
 mod policy;
 mod push;
 mod quarantine;
+mod recover;
 mod remove;
 mod restart;
 mod resume;
@@ -76,11 +77,15 @@ pub(crate) struct Context {
 pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let json = arguments.is_json();
     let Arguments { common, command } = arguments;
+    if session::folder_of(&common).is_some() {
+        crate::render::suggest_recover();
+    }
     let needs_no_client = matches!(
         command,
         Command::Pack(_)
             | Command::System(System::Pack(_))
             | Command::Setup(_)
+            | Command::Recover(_)
             | Command::Init(_)
             | Command::Fleets(_)
             | Command::Ca(_)
@@ -127,6 +132,7 @@ async fn dispatch(
 ) -> Result<u8, Failure> {
     match command {
         Command::Setup(args) => setup::run(context, &args).await,
+        Command::Recover(args) => recover::run(context, *args).await,
         Command::Init(args) => init::run(&mut context.printer, &args),
         Command::Push(args) => push::run(context, *args).await,
         Command::Pack(args) => pack::run(context, &args).await,

@@ -25,6 +25,7 @@ mod preview;
 mod probation;
 mod progress;
 mod quarantine;
+mod recover_hints;
 mod recovery;
 mod rollback;
 mod runs;
@@ -66,6 +67,7 @@ pub(crate) use self::{
     migrations::migration_line,
     policies::{changes, file as policy_file},
     progress::ProgressMeter,
+    recover_hints::suggest_recover,
     recovery::{BackupResult, RecoveryResult, describe_backup, describe_data_loss},
     status_feed::StatusFeed,
     text::{date, host_phase, join_truncated},
@@ -84,14 +86,22 @@ pub(crate) fn format_for_stderr(line: &str) -> String {
 
 /// Shortens ids. On a terminal, also wraps lines and puts each suggested command on its own line.
 fn lay_out(text: &str, width: Option<usize>, indent: usize) -> String {
-    // Agents suggest the old alias `quarantine release`, which the CLIs of 0.1.0 and 0.2.0 need.
-    // Show the current name.
+    let text = with_current_commands(text);
+    paint::copyable(&paint::wrap(&with_fleet_options(&ids::shortened(&text)), width, indent), width)
+}
+
+/// Agents suggest commands that every CLI has, such as the old alias `quarantine release`.
+fn with_current_commands(text: &str) -> String {
     let renamed = |line: &str| {
         let (ours, output) = line.split_at(line.find(paint::GUTTER).unwrap_or(line.len()));
-        ours.replace("deployinator quarantine release ", "deployinator quarantine lift ") + output
+        let mut ours =
+            ours.replace("deployinator quarantine release ", "deployinator quarantine lift ");
+        if recover_hints::is_enabled() {
+            ours = recover_hints::rewrite(&ours, text);
+        }
+        ours + output
     };
-    let text: String = text.split_inclusive('\n').map(renamed).collect();
-    paint::copyable(&paint::wrap(&with_fleet_options(&ids::shortened(&text)), width, indent), width)
+    text.split_inclusive('\n').map(renamed).collect()
 }
 
 /// Prints a warning to standard error.

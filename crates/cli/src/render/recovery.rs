@@ -92,9 +92,13 @@ pub(super) fn backup_text(BackupResult { metadata, path }: &BackupResult, paint:
     if let Some(stale) = lines.get_mut(1) {
         *stale = format!("  {}", paint.bad(stale));
     }
+    let restore = if super::recover_hints::is_enabled() {
+        "`deployinator recover HOST --lost NAME --from FILE`"
+    } else {
+        "`deployinator cluster recover --from FILE --lost HOST --reason WHY`"
+    };
     format!(
-        "{}\n  {} store {} outside this fleet; to restore it: \
-         `deployinator cluster recover --from FILE --lost HOST --reason WHY`",
+        "{}\n  {} store {} outside this fleet; to restore it: {restore}",
         lines.join("\n"),
         paint.faint("next:"),
         path.display()

@@ -46,6 +46,7 @@ impl Printer {
                 });
             }
             let frame = status::live_view(&status, self.paint, live::width());
+            let frame = super::with_current_commands(&frame);
             live.draw(&paint::copyable(&with_fleet_options(&frame), live::width()));
         }
     }

@@ -63,6 +63,24 @@ inspect() {
     inspect_firewall
 }
 
+# inspect_state STATE_DIR
+inspect_state() {
+    report identity "$(cat "$1/identity.json")"
+    report forming "$(cat "$1/forming.json")"
+    report free "$(($(stat -f -c '%f * %S / 1024' "$1" || echo -1)))"
+    report certificate "$(hex < /etc/deployinator/tls/tls.crt)"
+    report bans "$(deployinator --agent "$1/agent.sock" ban list --output json)"
+}
+
+# set_log_aside STATE_DIR: in the order of `reset-cluster`, so that the agent refuses to start after an interruption.
+set_log_aside() {
+    aside=$(mktemp -d "$1/old-cluster-$(date +%s)-XXX")
+    for name in raft peers.json forming.json identity.json; do
+        [ ! -e "$1/$name" ] || mv "$1/$name" "$aside"
+    done
+    sync "$1"
+}
+
 # Reports those of SYSTEM_FILES in files.rs that need not be written.
 inspect_system_files() {
     units=/etc/systemd/system
@@ -212,6 +230,9 @@ while read -r request argument; do
     case $request in
         inspect) inspect 2> /dev/null ;;
         show-cluster) report cluster "$(deployinator --agent "$argument" cluster show --output json 2> /dev/null)" ;;
+        inspect-state) inspect_state "$argument" 2> /dev/null ;;
+        reset-damaged-log) if deployinatord reset-cluster --state-dir "$argument" 2> /dev/null; then report reset; fi ;;
+        set-log-aside) set_log_aside "$argument" ;;
         find-file) [ ! -f "$argument" ] || report found "$argument" ;;
         remove) rm -f "$argument" ;;
         schedule) touch "$pending.$argument" ;;

@@ -40,7 +40,8 @@ pub(super) async fn check(
 
 pub(super) fn without_front(service: &ServiceName) -> Failure {
     let next = format!(
-        "choose a host: `deployinator setup --service {service} --domain DOMAIN --install`; or do without: \
+        "choose a host: `deployinator recover --front NAME`, or with a new domain \
+         `deployinator setup --service {service} --domain DOMAIN --install`; or do without: \
          `deployinator setup --service {service} --no-domain`"
     );
     let text =

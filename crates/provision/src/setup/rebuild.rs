@@ -70,10 +70,7 @@ fn check_gone(
 ) -> Result<(), Failure> {
     let mut candidates = others.iter().chain((!is_resumed).then_some(new));
     if let Some(host) = candidates.find(|host| !host.has_lost_state()) {
-        let next = format!(
-            "start its agent: `deployinator setup {}`; then `deployinator status` shows what else is needed",
-            host.ssh
-        );
+        let next = format!("repair the fleet instead: `deployinator recover {}`", host.ssh);
         return Err(
             host.refusal("it still has an agent's state, so the fleet needs no rebuild", &next)
         );

@@ -90,6 +90,9 @@ system abort
 system approve r12
 cluster show
 cluster backup --to fleet.backup
+recover --dry-run
+recover --lost h1
+recover root@h1
 cluster recover --lost h2 h3 --reason "zone lost" --dry-run
 cluster bootstrap --without h3 --reason "hardware failure"
 cluster choose --host h1 --reason "the log missed a push"

@@ -76,7 +76,7 @@ fn effect(plan: &Plan) -> String {
 }
 
 /// Lists who needs a new certificate, and how they get it.
-fn locked_out(plan: &Plan) -> Vec<String> {
+pub(in crate::commands) fn locked_out(plan: &Plan) -> Vec<String> {
     let people = plan.people();
     let mut lines = Vec::new();
     if !people.is_empty() {

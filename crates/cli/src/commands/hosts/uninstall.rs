@@ -138,7 +138,7 @@ async fn leave_cluster(
     if !is_drained {
         if !host.facts.is_running {
             let next = format!(
-                "start it; or accept that requests may fail, and first run `deployinator hosts remove {name} --reason WHY`"
+                "start it; or accept that requests may fail, and first run `deployinator hosts remove {name} --reason uninstall`"
             );
             return Err(host.refusal("its agent is stopped, so it cannot drain", &next));
         }

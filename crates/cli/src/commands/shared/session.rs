@@ -113,9 +113,9 @@ pub(crate) fn folder_of(options: &GlobalOptions) -> Option<PathBuf> {
 pub(crate) fn advise_if_unreachable(mut failure: Failure, options: &GlobalOptions) -> Failure {
     if failure.is_unreachable() && folder_of(options).is_some() {
         failure.next = Some(format!(
-            "{}. Once that is fixed, start the agent: `deployinator setup HOST`; {}",
+            "{}. To start the agents, or {}",
             failure.next.unwrap_or_default(),
-            provision::REBUILD_HINT
+            provision::RECOVER_HINT
         ));
     }
     failure

@@ -7,7 +7,7 @@ use config::{Service, Settings};
 use model::ServiceName;
 
 use super::{CONFIG_DIR, ConfigFiles, HOST_FILE, Host, Inventory, Planner};
-use crate::{REBUILD_HINT, programs::Programs};
+use crate::{RECOVER_HINT, programs::Programs};
 
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
@@ -47,19 +47,17 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
             .iter()
             .filter(|it| it.is_foreign(planner.ca) && it.other_fleet(fleet).is_none());
         let next = format!(
-            "select its fleet with `--fleet NAME`. If another admin has set it up, they can run this command, or give you \
-             a copy of the fleet's folder for `deployinator fleets add {fleet} --from FOLDER`. \
-             If you have lost that fleet's folder, take the fleet over, with its \
-             services and secrets: `deployinator ca replace {}`. Everyone else then needs a new invitation",
+            "if it has missed a new CA, or you have lost the fleet's folder: `deployinator recover {}`. \
+             Otherwise select its fleet with `--fleet NAME`. If another admin has set it up, they can run this command, \
+             or give you a copy of the fleet's folder for `deployinator fleets add {fleet} --from FOLDER`",
             foreign.map(|it| it.ssh.to_string()).collect::<Vec<_>>().join(" ")
         );
         return Err(host.foreign_refusal(fleet, &next));
     }
     if host.is_new() && planner.is_member(host) {
         let cause = format!("it is not set up, but fleet {fleet} already has a host named {name}");
-        let next = format!(
-            "if this machine replaces it: `deployinator hosts remove {name} --reason replaced`"
-        );
+        let next =
+            format!("if this machine replaces it, first run `deployinator recover --lost {name}`");
         return Err(host.refusal(&cause, &next));
     }
     if (host.is_new() || host.has_lost_state())
@@ -67,11 +65,7 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
         && planner.members.is_none()
     {
         let cause = format!("it cannot join fleet {fleet}, whose cluster does not answer");
-        let next = match planner.hosts.iter().all(Host::has_lost_state) {
-            true => REBUILD_HINT,
-            false => "find the cause, and the way back: `deployinator status`",
-        };
-        return Err(Failure { exit: Exit::Unavailable, ..host.refusal(&cause, next) });
+        return Err(Failure { exit: Exit::Unavailable, ..host.refusal(&cause, RECOVER_HINT) });
     }
     Ok(())
 }

@@ -1,0 +1,73 @@
+//! `recover`: repairs a fleet from `setup` after a loss.
+
+use provision::{incomplete, join, recover, unchanged};
+
+use super::{
+    Context, ca, operator,
+    shared::{confirm::Override, session},
+};
+use crate::{args::RecoverFleet, failure::Failure, render::Done};
+
+const NEXT: &str = "check the services: `deployinator status`";
+
+pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8, Failure> {
+    let RecoverFleet { options, mut by } = args;
+    let mut session = session::without_credentials(context, &options.ssh)?;
+    let is_named = context.options.fleet.is_some();
+    let plan = recover::prepare(&mut session, &options, is_named).await.map_err(unchanged)?;
+    let fleet = session.local.fleet.clone();
+    if plan.steps.is_empty() {
+        let mut done = Done::plain("recover").line(format!("nothing to do for fleet {fleet}"));
+        done.details.extend(plan.notes);
+        done.details.extend(recover::open_decisions(&session).await?);
+        return context.finish(&done.next(NEXT));
+    }
+
+    let mut details = vec![format!("plan for fleet {fleet}")];
+    details.extend((1..).zip(&plan.steps).map(|(number, step)| format!("{number}. {step}")));
+    if options.ssh.dry_run {
+        details.extend(plan.notes);
+        return context
+            .finish(&session::dry_run(Done { details, ..Done::plain("recover --dry-run") }));
+    }
+    details.iter().for_each(|line| session.progress(line));
+    let (assumption, risk) = if options.lost.is_empty() {
+        ("you trust the hosts in this plan".to_owned(), "the steps above run")
+    } else {
+        (
+            format!("these hosts are off, and stay off: {}", join(&options.lost)),
+            "if one still runs, jobs and migrations may run twice",
+        )
+    };
+    Override {
+        action: format!("recover fleet {fleet}"),
+        current_state: Vec::new(),
+        assumption,
+        risk: risk.into(),
+    }
+    .confirm(options.yes)?;
+
+    // The user may have taken long to answer.
+    if !options.yes
+        && recover::prepare(&mut session, &options, is_named).await.map_err(unchanged)?.steps
+            != plan.steps
+    {
+        let text = "the fleet has changed since this plan was made";
+        return Err(unchanged(Failure::new(
+            api::Exit::Rejected,
+            text,
+            Some("run the same command again"),
+        )));
+    }
+    if by.reason.trim().is_empty() {
+        by.reason = "recover".into();
+    }
+    let applied = recover::apply(&mut session, &plan, &options, &operator(by)).await;
+    let mut details = applied.map_err(incomplete)?;
+    details.extend(plan.notes);
+    if let Some(new_ca) = &plan.new_ca {
+        details.extend(ca::locked_out(new_ca));
+        details.push(format!("back up {}, and keep it secret", session.local.folder.display()));
+    }
+    context.finish(&Done { details, ..Done::plain("recover") }.next(NEXT))
+}

@@ -1,0 +1,448 @@
+//! Decides the steps of a recovery, without I/O.
+
+use std::{collections::BTreeSet, fmt};
+
+use api::{Failure, Stale, v1::StatusResponse};
+use model::{HostId, ServiceName};
+
+use super::{
+    Options, refuse,
+    survey::{Survey, Surveyed, View},
+};
+use crate::{join, replace_ca};
+
+const CA_HINT: &str = "if you have a copy of the fleet's current folder: `deployinator fleets add NAME --from FOLDER`. \
+     Otherwise add `--replace-ca`; everyone else then needs a new certificate";
+
+/// The steps run in this order.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    Rebuild { host: HostId, record_date: String },
+    ReplaceCa,
+    RenewOwn,
+    Detach(HostId),
+    Certify(HostId),
+    SetLogAside(HostId),
+    Start(HostId),
+    DiscardLog(HostId),
+    RestoreMajority,
+    Remove(HostId),
+    Rejoin,
+    TakeBack(HostId),
+    Grant { host: HostId, service: ServiceName, secrets: String },
+    MoveSite { urls: String, front: HostId },
+    ApplyRecord,
+    Choose(Option<HostId>),
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&match self {
+            Self::Rebuild { host, record_date } => format!("build the fleet again on {host}, with its services, roles and sites as of {record_date}; install Caddy and runc if needed"),
+            Self::ReplaceCa => "replace the CA, and make you an admin; everyone else needs a new certificate".into(),
+            Self::RenewOwn => "renew your certificate; for other people's, run `deployinator ca renew` afterwards".into(),
+            Self::Detach(host) => format!("stop the agent of {host}; its services keep running"),
+            Self::Certify(host) => format!("give {host} a new key and certificate"),
+            Self::SetLogAside(host) => format!("set the log of {host} aside"),
+            Self::Start(host) => format!("start the agent of {host}, and set its log aside if it is damaged"),
+            Self::DiscardLog(host) => format!("discard the changes that only the log of {host} has"),
+            Self::RestoreMajority => "unless a majority answers, rebuild the cluster from the remaining logs or disks; the latest changes may be lost, and rollouts pause".into(),
+            Self::Remove(host) => format!("remove {host}, and release its locks; its persistent folders are not copied"),
+            Self::Rejoin => "let any host that has lost its log join again, with the secrets that it had".into(),
+            Self::TakeBack(host) => format!("take {host} back, with the settings that it has missed"),
+            Self::Grant { host, service, secrets } => format!("grant {host} the secrets of {service}: {secrets}"),
+            Self::MoveSite { urls, front } => format!("serve {urls} from {front}, with its stored options; install Caddy and runc if needed. Point its DNS records to {front} first"),
+            Self::ApplyRecord => "update the hosts' lists and Caddy's sites; a reload of Caddy closes WebSockets".into(),
+            Self::Choose(Some(host)) => format!("continue from the disk of {host}: the other hosts move to its releases and secrets"),
+            Self::Choose(None) => "continue from the log: newer releases and secrets on the hosts are discarded".into(),
+        })
+    }
+}
+
+#[derive(Default)]
+pub struct Plan {
+    pub steps: BTreeSet<Step>,
+    pub notes: Vec<String>,
+    pub new_ca: Option<replace_ca::Plan>,
+    pub(super) ca: Option<String>,
+    /// The hosts that have stayed in the fleet.
+    pub(super) survivors: Vec<Surveyed>,
+    pub(super) returning: Vec<Surveyed>,
+}
+
+struct Planner<'a> {
+    survey: &'a Survey,
+    args: &'a Options,
+    /// The host whose view of the cluster counts.
+    reference: &'a Surveyed,
+    view: View,
+    plan: Plan,
+}
+
+impl Plan {
+    pub(super) fn new(survey: &Survey, args: &Options) -> Result<Self, Failure> {
+        let (bare, hosts): (Vec<_>, Vec<_>) = survey.hosts.iter().partition(|it| it.host.is_new());
+        let rebuilt = survey.local.rebuild.as_ref().and_then(|it| it.host.as_ref());
+        if hosts.iter().all(|it| Some(&it.host.ssh) == rebuilt) {
+            return rebuild(survey, args);
+        }
+        if let Some(new) = bare.first() {
+            let next =
+                format!("omit it, and add it afterwards: `deployinator setup {}`", new.host.ssh);
+            return Err(new.host.refusal("it is not set up, and the fleet still has hosts", &next));
+        }
+        if args.from.is_some() {
+            let next = "omit --from. If the history is lost, `deployinator status` then shows how to restore it";
+            return refuse("the fleet still has hosts, whose state is newer than a backup", next);
+        }
+
+        let ca = survey.ca.as_deref();
+        let lacks_ca =
+            survey.local.pending_ca.is_some() || hosts.iter().all(|it| it.host.is_foreign(ca));
+        let replaces_ca = args.replace_ca && (lacks_ca || !survey.can_certify);
+        if lacks_ca && !replaces_ca {
+            return Err(hosts[0].host.foreign_refusal(&survey.fleet, CA_HINT));
+        }
+
+        let trusted = hosts.iter().copied().filter(|it| replaces_ca || !it.host.is_foreign(ca));
+        let reference = choose_reference(
+            trusted.filter(|it| !survey.record.is_returning(&it.host)).collect(),
+            args,
+        )?;
+        let view = reference.agent.view.clone().unwrap_or_default();
+        let mut plan = Self { ca: survey.ca.clone(), ..Self::default() };
+        plan.steps.extend(replaces_ca.then_some(Step::ReplaceCa));
+        if let Some(stale) = &view.stale {
+            plan.steps.extend(discarded_log(stale, args)?.map(Step::DiscardLog));
+        }
+
+        let mut planner = Planner { survey, args, reference, view, plan };
+        for host in hosts {
+            planner.plan_host(host, replaces_ca)?;
+        }
+        planner.plan_lost()?;
+        planner.plan_sites()?;
+        planner.finish(replaces_ca)
+    }
+
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &Surveyed> {
+        self.survivors.iter().chain(&self.returning)
+    }
+
+    fn has(&self, name: &HostId) -> bool {
+        self.hosts().any(|it| it.name == *name)
+    }
+}
+
+fn rebuild(survey: &Survey, args: &Options) -> Result<Plan, Failure> {
+    let mut old = survey.recorded_names();
+    if old.is_empty() {
+        let text = format!("this machine knows no host of fleet {}", survey.fleet);
+        return refuse(
+            text,
+            "name them: `deployinator recover USER@HOST`. If `setup` has not created the fleet, see `deployinator status`",
+        );
+    }
+    old.retain(|name| survey.hosts.iter().all(|it| it.name != *name || it.host.is_new()));
+    check_lost(survey, args, old.iter())?;
+
+    let ([new], [_]) = (&survey.hosts[..], &args.hosts[..]) else {
+        return refuse(
+            "no host of the fleet is left",
+            "name one new host, as USER@HOST before the options. Add `--from FILE` if you have a cluster backup",
+        );
+    };
+    let Some(record_date) = survey.spare_date.clone().filter(|_| survey.record.serial > 0) else {
+        return refuse(
+            "this machine has no record of the fleet's services",
+            "repeat your first setup command with `--rebuild`, and with all options of its site",
+        );
+    };
+    let steps = [Step::Rebuild { host: new.name.clone(), record_date }].into();
+    Ok(Plan { steps, ..Plan::default() })
+}
+
+/// A cut link looks like a dead host, so only the user can say that one is off.
+fn check_lost<'a>(
+    survey: &Survey,
+    args: &Options,
+    absent: impl Iterator<Item = &'a HostId>,
+) -> Result<(), Failure> {
+    let names: Vec<&HostId> = absent.filter(|name| !args.lost.contains(name)).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut text = format!("no answer from {}", join(&names));
+    text.extend(names.iter().filter_map(|name| Some(format!("\n  {}", survey.silent.get(*name)?))));
+    let next = format!(
+        "start the machine, or name a login that works, as USER@HOST. If it is gone, power it off, and add `--lost {}`",
+        join(names).replace(',', "")
+    );
+    refuse(text, &next)
+}
+
+fn choose_reference<'a>(hosts: Vec<&'a Surveyed>, args: &Options) -> Result<&'a Surveyed, Failure> {
+    let Some(best) =
+        hosts.iter().max_by_key(|it| (it.has_majority(), !it.agent.log.0.is_null(), it.rank()))
+    else {
+        return refuse(
+            "only hosts that were removed from the fleet answer",
+            "start another host; or power these off too, and name a new one",
+        );
+    };
+    let mut leading = hosts.iter().filter(|it| it.has_majority());
+    let Some(rival) =
+        leading.clone().find(|it| it.agent.forming.cluster() != best.agent.forming.cluster())
+    else {
+        return Ok(best);
+    };
+    match leading.find(|it| Some(&it.name) == args.keep.as_ref()) {
+        Some(kept) => Ok(kept),
+        None => refuse(
+            format!("{} and {} are in different clusters", rival.name, best.name),
+            "compare `deployinator history` on both, and add `--keep NAME`",
+        ),
+    }
+}
+
+/// The host that loses its log, if the only voter is behind its peer.
+pub(super) fn discarded_log(stale: &Stale, args: &Options) -> Result<Option<HostId>, Failure> {
+    let (Some(ahead), [voter]) = (stale.host_ahead(), &stale.missing[..]) else { return Ok(None) };
+    match args.keep.as_ref().map(HostId::as_str) {
+        Some(kept) if kept == ahead => Ok(voter.parse().ok()),
+        Some(kept) if kept == voter => Ok(ahead.parse().ok()),
+        _ => refuse(
+            &stale.reason,
+            &format!(
+                "if {voter} was restored from an older disk, add `--keep {ahead}`. If you distrust {ahead}, add `--keep {voter}`"
+            ),
+        ),
+    }
+}
+
+/// The user's choice, if a disk is ahead of the log.
+pub(super) fn choice(status: &StatusResponse, args: &Options) -> Result<Option<Step>, Failure> {
+    let mut claims = status.with_system().filter_map(|it| Some((&it.service, it.disk_ahead()?)));
+    let claim = claims.find(|(_, hold)| args.lost.iter().all(|it| it.as_str() != hold.host()));
+    let Some((service, hold)) = claim else { return Ok(None) };
+    let kept = args.keep.clone().filter(|it| it.as_str() == hold.host());
+    if kept.is_some() == args.keep_log {
+        let next = format!(
+            "add either `--keep {}` to continue from its disk, or `--keep-log` to discard those changes",
+            hold.host()
+        );
+        return refuse(format!("{service}: {}", hold.text), &next);
+    }
+    Ok(Some(Step::Choose(kept)))
+}
+
+impl Planner<'_> {
+    fn plan_host(&mut self, surveyed: &Surveyed, replaces_ca: bool) -> Result<(), Failure> {
+        let Surveyed { name, host, agent } = surveyed;
+        let has_majority = self.reference.has_majority();
+        let is_member = self.view.hosts.iter().any(|it| it.host == *name);
+        let is_named = self.args.hosts.contains(&host.ssh);
+        let has_other_ca = !replaces_ca && host.is_foreign(self.survey.ca.as_deref());
+        let is_elsewhere =
+            agent.forming.cluster().is_some_and(|it| it.as_str() != self.view.cluster);
+        let has_left = has_other_ca
+            || self.survey.record.is_returning(host)
+            || (has_majority && !is_member)
+            || (is_elsewhere && surveyed.has_majority());
+
+        if has_other_ca && !self.was_ours(surveyed) {
+            // The address of a lost host may now belong to another fleet.
+            if !is_named && (self.args.lost.contains(name) || !is_member) {
+                return Ok(());
+            }
+            return Err(host.foreign_refusal(
+                &self.survey.fleet,
+                "nothing shows that it was in this fleet: leave it out, or reinstall it",
+            ));
+        }
+        if has_left && !is_named {
+            let advice = format!(
+                "power it off; or if you trust it, take it back: `deployinator recover {}`",
+                host.ssh
+            );
+            if is_member {
+                return Err(host.refusal("it was removed, or has another CA or cluster", &advice));
+            }
+            self.plan.notes.push(format!("{name} has left the fleet, but still runs: {advice}"));
+            return Ok(());
+        }
+        self.check_usable(surveyed)?;
+
+        let steps = &mut self.plan.steps;
+        if has_other_ca || (agent.is_expired && !replaces_ca) {
+            steps.insert(Step::Certify(name.clone()));
+        }
+        let was_reset = self.reference.agent.log.was_reset(surveyed);
+        let is_detached = has_left && (has_other_ca || is_elsewhere || was_reset);
+        if has_left {
+            if replaces_ca || !has_majority || self.reference.agent.bans.is_none() {
+                return Err(host.refusal(
+                    "it can return only to a working fleet",
+                    "power it off, and first recover the fleet without it",
+                ));
+            }
+            if is_detached {
+                steps.extend([Step::Detach(name.clone()), Step::SetLogAside(name.clone())]);
+            }
+            steps.insert(Step::TakeBack(name.clone()));
+            self.plan.returning.push(surveyed.clone());
+        } else {
+            steps.extend(agent.view.is_none().then(|| Step::Start(name.clone())));
+            steps.extend((agent.view.is_none() || was_reset).then_some(Step::Rejoin));
+            self.plan.survivors.push(surveyed.clone());
+        }
+
+        // Without the fleet's folder, a host is named only for its login.
+        if has_left || (is_named && !replaces_ca && !self.survey.local.hosts.is_empty()) {
+            self.plan_grants(surveyed, is_detached);
+        }
+        Ok(())
+    }
+
+    /// Whether a host with another CA was in this fleet. Two fleets may have the same name, and
+    /// one that was restored from the other's backup also has its predecessors.
+    fn was_ours(&self, Surveyed { host, agent, .. }: &Surveyed) -> bool {
+        let ours = &self.reference.agent.forming;
+        let is_ancestor = agent
+            .forming
+            .cluster()
+            .is_some_and(|it| ours.cluster() == Some(it) || ours.predecessors.contains(it));
+        let lists_member = matches!(host.facts.files.settings().map(|it| it.inventory), Ok(config::Inventory::Static { hosts })
+            if hosts.iter().any(|listed| self.view.hosts.iter().any(|it| it.address == listed.address.to_string())));
+        let has_former_ca = self.survey.former_cas.iter().any(|ca| !host.is_foreign(Some(ca)));
+
+        host.facts.saved_as.as_ref().is_none_or(|it| it == self.survey.fleet.as_str())
+            && host.facts.fleet() == self.reference.host.facts.fleet()
+            && (has_former_ca || (is_ancestor && lists_member))
+    }
+
+    fn check_usable(&self, Surveyed { name, host, agent }: &Surveyed) -> Result<(), Failure> {
+        let mut bans = self.reference.agent.bans.iter().flat_map(|it| &it.bans);
+        let is_banned = bans.any(|ban| match ban.kind.as_str() {
+            "host" => ban.name == name.as_str(),
+            kind => kind == "key" && agent.keys.contains(&ban.name),
+        });
+        let address = host.facts.files.address().map(|it| it.to_string());
+        let has_namesake = self
+            .view
+            .hosts
+            .iter()
+            .any(|it| it.host == *name && Some(&it.address) != address.as_ref());
+
+        let (cause, next) = if is_banned {
+            (
+                "it is banned",
+                "power it off, and name it only with --lost; see `deployinator ban list`",
+            )
+        } else if self.args.lost.contains(name) {
+            (
+                "it is named as lost, but answers",
+                "power it off; or to repair it, take it out of --lost",
+            )
+        } else if agent.is_disk_full {
+            ("the disk of its state directory is full", "free some space there")
+        } else if self.plan.has(name) || (has_namesake && self.reference.has_majority()) {
+            (
+                "the fleet has another host of that name",
+                "name each host once, and reinstall one that was replaced",
+            )
+        } else {
+            return Ok(());
+        };
+        Err(host.refusal(cause, next))
+    }
+
+    fn plan_grants(&mut self, Surveyed { name, host, .. }: &Surveyed, loses_grants: bool) {
+        let cluster = &self.reference.agent;
+        for service in host.facts.files.service_names() {
+            let found =
+                cluster.secrets.iter().find(|it| it.in_use && it.service == service.as_str());
+            let Some(found) = found else { continue };
+            let is_granted = found.hosts.iter().any(|it| it.granted && it.host == name.as_str());
+            if (loses_grants || !is_granted) && !cluster.log.may_be_revoked(name, &service) {
+                let secrets =
+                    join(found.secrets.iter().map(|it| &it.name).collect::<BTreeSet<_>>());
+                self.plan.steps.insert(Step::Grant { host: name.clone(), service, secrets });
+            }
+        }
+    }
+
+    fn plan_lost(&mut self) -> Result<(), Failure> {
+        let has_majority = self.reference.has_majority();
+        let mut members: BTreeSet<HostId> =
+            self.view.hosts.iter().map(|it| it.host.clone()).collect();
+        if !has_majority {
+            self.plan.steps.insert(Step::RestoreMajority);
+            members.extend(self.survey.silent.keys().cloned());
+        }
+
+        members.retain(|name| !self.plan.has(name));
+        let mut absent = Vec::new();
+        for name in members {
+            let is_heard = has_majority && !self.view.silent.contains(&name);
+            if is_heard
+                && !self.args.lost.contains(&name)
+                && !self.survey.recorded_names().contains(&name)
+            {
+                self.plan.notes.push(format!("{name} is in the cluster, but not in the fleet's record. If you trust it: `deployinator recover USER@{name}`"));
+            } else {
+                absent.push(name);
+            }
+        }
+        check_lost(self.survey, self.args, absent.iter())?;
+        self.plan.steps.extend(absent.into_iter().map(Step::Remove));
+        Ok(())
+    }
+
+    fn plan_sites(&mut self) -> Result<(), Failure> {
+        let names: Vec<HostId> = self.plan.hosts().map(|it| it.name.clone()).collect();
+        let front = self.args.front.as_ref().or(names.first().filter(|_| names.len() == 1));
+        for (name, service) in &self.survey.record.services {
+            let Some(site) = service.active_site() else { continue };
+            let urls = site.options.urls();
+            if self.plan.hosts().any(|it| it.host.facts.caddy.site(name).is_some()) {
+                let dropped = site.fronts.iter().filter(|it| !names.contains(it));
+                self.plan.notes.extend(
+                    dropped.map(|it| format!("stop sending the visitors of {urls} to {it}")),
+                );
+            } else if service.hosts.iter().any(|it| names.contains(it)) {
+                let Some(front) = front.filter(|it| names.contains(it)) else {
+                    let next = format!("add `--front NAME`, with one of these: {}", join(&names));
+                    return refuse(format!("{urls} has no front host left"), &next);
+                };
+                self.plan.steps.insert(Step::MoveSite { urls, front: front.clone() });
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(self, replaces_ca: bool) -> Result<Plan, Failure> {
+        let Self { survey, args, reference, view, mut plan } = self;
+        plan.steps.extend((survey.is_own_expired && !replaces_ca).then_some(Step::RenewOwn));
+        if !survey.can_certify
+            && plan.steps.iter().any(|it| matches!(it, Step::RenewOwn | Step::Certify(_)))
+        {
+            return refuse(
+                "new certificates are needed, but the CA has expired, or its key is not on this machine",
+                CA_HINT,
+            );
+        }
+
+        // Applying the record waits for all hosts, so it also reports one that is cut off.
+        let is_unfinished = !survey.local.pending_grants.is_empty()
+            || survey.recorded_names() != plan.hosts().map(|it| it.name.clone()).collect()
+            || plan
+                .hosts()
+                .any(|it| it.host.facts.is_refresh_due || view.silent.contains(&it.name));
+        if is_unfinished || !plan.steps.is_empty() {
+            plan.steps.insert(Step::ApplyRecord);
+        }
+        plan.steps.extend(choice(&reference.agent.status, args)?);
+        Ok(plan)
+    }
+}
