@@ -456,9 +456,13 @@ fn inspect_all(session: &Session, args: &Setup) -> Result<Vec<Host>, Failure> {
     hosts.extend(others);
 
     // Without the hosts that a colleague has added, Caddy would lose them.
+    let ca = session.local.ca_certificate()?;
     let stored = FleetRecord::choose(
         record::spare(&session.local)?,
-        &hosts.iter().filter(|it| !it.is_new()).collect::<Vec<_>>(),
+        &hosts
+            .iter()
+            .filter(|it| !it.is_new() && !it.is_foreign(ca.as_deref()))
+            .collect::<Vec<_>>(),
     );
     for known in stored.hosts.iter().filter(|it| session.is_member(&it.name)) {
         if hosts.iter().all(|host| host.name() != known.name) {

@@ -153,6 +153,9 @@ impl Transaction {
             let known = inspected.iter().find(|it| it.name() == host.name).copied().cloned();
             hosts.extend(known.or_else(|| session.inspect(&host.ssh, None).ok()));
         }
+        // A lost host's name may now lead to a bare machine, or to one of another fleet.
+        let ca = session.local.ca_certificate()?;
+        hosts.retain(|host| !host.is_new() && !host.is_foreign(ca.as_deref()));
         Self::load(session, &hosts, |record| {
             record.retain_hosts(|name| session.members.is_err() || session.is_member(name));
         })
@@ -289,7 +292,7 @@ impl Transaction {
             let text = copy.encode();
             let mut requests = vec![Request::Claim(&claim)];
             // The agent creates its state directory.
-            if host.facts.record.as_ref() != Some(&copy) && (is_final || host.facts.has_state) {
+            if is_final || (host.facts.has_state && host.facts.record.as_ref() != Some(&copy)) {
                 for (path, content) in [(sites_path, &domains), (HOST_PATH.to_owned(), &text)] {
                     requests.push(Request::Write {
                         path,
