@@ -68,7 +68,7 @@ pub struct Setup {
     pub programs: Option<PathBuf>,
     /// Build the fleet again on one new HOST, with its name and CA. This confirms that all of its
     /// hosts are permanently gone.
-    #[arg(long, requires = "hosts", requires = "service")]
+    #[arg(long, requires = "hosts")]
     pub rebuild: bool,
     /// With --rebuild, restore this file from `cluster backup`.
     #[arg(long, value_name = "FILE", requires = "rebuild")]

@@ -74,7 +74,7 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     let args = &mut args.clone();
     if let Some(file) = &file {
         args.hosts = from_file::further_hosts(session, file)?;
-    } else if is_new && args.service.is_empty() {
+    } else if (is_new || args.rebuild) && args.service.is_empty() {
         args.service = args.project.keys().cloned().collect();
     }
     session.is_confirmed.set(session.is_confirmed.get() || args.yes || file.is_some());
@@ -85,7 +85,8 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
             "name them: `deployinator setup root@h1 root@h2 --service web`",
         );
     }
-    if is_new && args.service.is_empty() && file.iter().all(|it| it.services.is_empty()) {
+    let needs_service = is_new || (args.rebuild && !args.restores_record);
+    if needs_service && args.service.is_empty() && file.iter().all(|it| it.services.is_empty()) {
         return usage(
             "a new fleet needs a service",
             "run this in a project with a valid deployinator.toml, or add `--service web`",
@@ -142,6 +143,10 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     readiness::check(session, args, &plan, &inputs.findings).await?;
     sites.extend(inputs.findings.closed_ports);
     let mut summary = summary::ready(&session.local, &plan, sites, args.service.first());
+    if !plan.is_deployed && args.service.iter().any(|name| args.project.contains_key(name)) {
+        "deploy this project, or its image: `deployinator push . --wait`"
+            .clone_into(&mut summary.next);
+    }
     if args.rebuild {
         rebuild::finish(session, args, &mut summary).await?;
     }
@@ -299,6 +304,13 @@ fn load_record(session: &Session, args: &Setup, hosts: &[Host]) -> Result<Transa
             !args.rebuild && hosts.iter().any(|it| !it.is_new() && it.name() == *name)
         });
         if args.rebuild && !args.restores_record {
+            let services = record.services.iter().filter(|(_, it)| !it.is_removed());
+            let names = crate::join(services.map(|(name, _)| name));
+            if !names.is_empty() {
+                session.warn(&format!(
+                    "--rebuild uses your options, and not the recorded settings of {names}, except for directives. To get all back, use `deployinator recover` instead, or apply your export afterwards"
+                ));
+            }
             record.files.0.clear();
             record.services.values_mut().for_each(record::ServiceRecord::remove);
         }

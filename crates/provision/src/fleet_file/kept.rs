@@ -45,7 +45,9 @@ impl FleetFile {
             {
                 lines.push(format!("{name} on {host}: `deployinator remove {name} --host {host}`"));
             }
-            if let Some(site) = &current.site {
+            if let Some(site) = &current.site
+                && (own.site.is_some() || !own.hosts.is_empty())
+            {
                 lines.extend(kept_in_site(name.as_str(), site, own.site.as_ref()));
             }
             for kind in policy::NAMED {

@@ -37,7 +37,7 @@ pub(super) fn named_tables<'a>(
 
 /// A policy's values by their keys, such as `gate.review.approvals`.
 pub(crate) fn keys(text: &str) -> BTreeMap<String, String> {
-    let mut policy = files::parse(text).unwrap_or_default();
+    let mut policy: Table = [PACE, text].into_iter().filter_map(files::parse).flatten().collect();
     for kind in NAMED {
         let tables: Table =
             named_tables(&policy, kind).map(|(name, it)| (name.to_owned(), it.clone())).collect();

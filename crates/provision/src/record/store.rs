@@ -206,10 +206,6 @@ impl Transaction {
         }
 
         record.stamp(&stored);
-        if record.hosts.is_empty() {
-            // After a rebuild, the last fleet file is not stale.
-            record.changed_at.clear();
-        }
         Ok(Self { imported: record.clone(), record, hosts: hosts.to_vec() })
     }
 
@@ -266,6 +262,10 @@ impl Transaction {
     /// Saves the edited record, once the hosts have its files.
     pub fn commit(&mut self, session: &Session) -> Result<(), Failure> {
         self.record.stamp(&self.imported);
+        if self.imported.hosts.is_empty() {
+            // The defaults of a new or rebuilt fleet make no file stale.
+            self.record.changed_at.clear();
+        }
         self.save(session, &self.record.clone(), true)?;
         self.hosts.iter().for_each(|host| session.expect_claim(&host.ssh, None));
         Ok(())

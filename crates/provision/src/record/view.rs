@@ -79,6 +79,9 @@ impl FleetRecord {
         add("jobs".into(), None, (!self.disables_jobs).to_string(), true);
 
         for host in self.hosts.iter().map(|host| &host.name) {
+            for name in self.services_of(host) {
+                add(format!("service.{name}.hosts"), Some(host), format!("\"{host}\""), true);
+            }
             let all = self.derive(host);
             for (name, text) in &all.0 {
                 let is_attachment = files::is_attachment(name);

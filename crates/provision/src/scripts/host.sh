@@ -126,7 +126,7 @@ write() {
 # Of two commands that run at once, the one that has claimed a host last continues.
 expect_claim() {
     [ "$(cat "$claim" 2> /dev/null)" = "$1" ] ||
-        fail "another command has begun to change the fleet, or the host has rebooted"
+        fail "another command has begun to change the fleet, or the host has rebooted; wait, and repeat yours"
 }
 
 # check [OPTION...]

@@ -18,6 +18,13 @@ pub(super) fn further_hosts(
     file: &FleetFile,
 ) -> Result<Vec<Destination>, Failure> {
     let local = &session.local;
+    if local.record.hosts.is_empty() && file.hosts.is_empty() {
+        let cause = format!(
+            "this machine has no fleet {}, and the file has no hosts for a new one; see `deployinator fleets list`",
+            local.fleet
+        );
+        return Err(file.refusal(&["fleet"], &cause));
+    }
     let name = if local.record.hosts.is_empty() {
         Some(local.fleet.clone())
     } else {
@@ -214,17 +221,22 @@ pub(super) fn difference(
             "these keys have changed since serial {serial}, and the file would overwrite them:\n  {}",
             undone.join("\n  ")
         );
-        let next = "take the values that you want to keep, and the serial, from `deployinator setup --export`. Get a replaced attachment from its author; to go back to yours, add a comment to it";
+        let next = "take the values that you want to keep, and the serial, from `deployinator setup --export`. If an attachment is listed, get it from its author, or add a comment to yours to go back";
         return Err(Failure { next: Some(next.into()), ..file.refusal(&["serial"], &cause) });
     }
 
     let mut lines = view::describe(&differences);
-    lines.extend(plan.hosts.iter().filter_map(super::summary::activating));
+    lines.extend(
+        plan.hosts
+            .iter()
+            .filter_map(super::summary::activating)
+            .map(|it| format!("this includes {it}")),
+    );
     lines.extend(
         plan.fronts
             .iter()
             .filter(|it| it.will_reload())
-            .map(|it| format!("{}: reloading Caddy", it.host.name())),
+            .map(|it| format!("this includes {}: reloading Caddy", it.host.name())),
     );
     Ok(lines)
 }

@@ -119,6 +119,30 @@ impl Front {
         if self.needs_reload(&kept) { files } else { kept }
     }
 
+    /// The name of the first directive that a user has written into the site's generated file.
+    pub(super) fn added_directive(&self, planned: &FrontSite) -> Option<&str> {
+        let caddy = &self.host.facts.caddy;
+        let site = caddy.site(&planned.site.service)?;
+        let text = caddy.files.get(&site.site_file())?;
+        let current = FrontSite {
+            acme_root: site.has_acme_root.then(String::new),
+            directives: site.features.has_directives.then(String::new),
+            site,
+            backends: Vec::new(),
+            peers: Vec::new(),
+            page: None,
+            is_requested: false,
+            is_new: false,
+        };
+        let generated = caddyfile::site(&current, false);
+
+        let block = text.lines().take_while(|line| *line != "}");
+        let own = block
+            .filter(|line| !line.starts_with("\t\t") && generated.lines().all(|it| it != *line));
+        own.filter_map(|line| line.split_whitespace().next())
+            .find(|name| !name.starts_with(['#', '@']) && *name != "reverse_proxy")
+    }
+
     pub(super) fn will_reload(&self) -> bool {
         self.needs_reload(&self.files(self.host.facts.caddy.is_recent()))
     }

@@ -215,6 +215,7 @@ impl Planner<'_> {
         let warnings_to_confirm = networks
             .chain(self.inherited_services_warning(&hosts))
             .chain(self.sites.iter().flat_map(|it| it.warnings.clone()))
+            .chain(self.site_losses(&fronts))
             .chain(edits::interruptions(&hosts.iter().map(HostPlan::edit).collect::<Vec<_>>()))
             .collect();
         Ok(Plan {

@@ -71,6 +71,29 @@ impl Planner<'_> {
         Ok(fronts)
     }
 
+    /// Warnings about a site that goes offline, and about edits of a file that is rewritten.
+    pub(super) fn site_losses(&self, fronts: &[Front]) -> Vec<String> {
+        let removed = self
+            .sites
+            .iter()
+            .filter(|it| it.options.no_domain)
+            .filter_map(|it| self.stored.site(&it.service));
+        let mut warnings: Vec<_> =
+            removed.map(|site| format!("{} goes offline", site.options.urls())).collect();
+        for front in fronts {
+            for site in &front.sites {
+                if let Some(directive) = front.added_directive(site) {
+                    let service = &site.site.service;
+                    warnings.push(format!(
+                        "{}: setup rewrites {service}.caddy, which loses your `{}`. To keep such lines: `deployinator setup --service {service} --directives FILE`",
+                        front.host.name(), directive
+                    ));
+                }
+            }
+        }
+        warnings
+    }
+
     fn directives_warning(&self, planned: &FrontSite) -> Option<String> {
         let service = &planned.site.service;
         if self.stored.site(service).is_some() || self.request(service)?.directives.is_some() {

@@ -287,3 +287,16 @@ fn arguments_with_passwords_are_secret() {
         assert_eq!(files::is_secret("service.web.before_migrate", value), expected, "{value}");
     }
 }
+
+#[test]
+fn removed_site_and_overwritten_edit_are_announced() {
+    let mut fleet = Fleet::from_file(FILE);
+    let warnings =
+        |fleet: &Fleet, options| fleet.whole_plan(options).unwrap().warnings_to_confirm.concat();
+    assert_eq!(warnings(&fleet, "h1 --service web --disable compress,directives"), "");
+    assert!(warnings(&fleet, "h1 --service web --no-domain").contains("goes offline"));
+
+    let site = fleet.hosts[0].facts.caddy.files.get_mut("web.caddy").unwrap();
+    *site = site.replace("\thandle_errors", "\theader X-Own yes\n\thandle_errors");
+    assert!(warnings(&fleet, "").contains("loses your `header`"));
+}
