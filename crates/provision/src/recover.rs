@@ -93,7 +93,7 @@ pub async fn open_decisions(session: &Session) -> Result<Vec<String>, Failure> {
             lines.push(format!("no host runs {name}: `deployinator setup HOST --service {name}`"));
         }
         for hold in service.holds.iter().filter(|it| it.needs_person()) {
-            lines.push(format!("{name}: {}; it waits until {}", hold.text, hold.ends_when));
+            lines.push(format!("{name}: {}, until {}", hold.text, hold.ends_when));
         }
     }
     Ok(lines)

@@ -105,7 +105,7 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
         if record.hosts.iter().all(|host| Some(&host.ssh) == new) {
             return usage(
                 "the rebuild of this fleet is unfinished",
-                "repeat the `recover` command, or the one that had `--rebuild`",
+                "repeat the command that had `--rebuild` or `--lost`",
             );
         }
         // The old hosts are still recorded, so the rebuild has started no agent.

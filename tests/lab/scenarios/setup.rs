@@ -255,7 +255,7 @@ async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
         })
         .await?;
         user.hosts[2].power_off();
-        assert_contains(&user.setup("h1", 69).await?, &["hosts remove h3"])?;
+        assert_contains(&user.setup("h1", 69).await?, &["recover --lost h3"])?;
         user.cli("hosts remove h3 --reason lost --yes", 0).await?;
         assert_contains(&user.setup("h1", 0).await?, &["is ready: h1, h2\n"])
     })

@@ -86,8 +86,9 @@ async fn root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
 
         fs::rename(user.home.join(".config"), user.home.join("lost"))?;
         let before = user.snapshot()?;
-        let partial =
-            suggested_command(&user.setup(&format!("root@h1 {WEB_ARGS}"), 5).await?, "ca replace")?;
+        let recover =
+            suggested_command(&user.setup(&format!("root@h1 {WEB_ARGS}"), 5).await?, "recover")?;
+        let partial = recover.replace("recover", "ca replace");
         let replace = suggested_command(&user.cli_over_ssh(&partial, 5).await?, "ca replace")?;
         assert_contains(
             &user.cli_over_ssh(&format!("{replace} --dry-run"), 0).await?,
@@ -148,12 +149,12 @@ async fn replace_ca_without_dead_host(user: &mut Workstation) -> Result<()> {
     let without = format!("--without h{}", dead + 1);
     assert_contains(&user.cli_over_ssh("ca replace --yes", 5).await?, &[&without])?;
     let replace = format!("ca replace --yes {without}");
-    let remove = suggested_command(&user.cli_over_ssh(&replace, 1).await?, "hosts remove")?;
+    suggested_command(&user.cli_over_ssh(&replace, 1).await?, "recover --lost")?;
     assert_contains(
         &user.cli_over_ssh("ca renew", 5).await?,
         &["replacement of the CA is unfinished"],
     )?;
-    user.cli(&format!("{remove} --yes"), 0).await?;
+    user.cli(&format!("hosts remove h{} --reason dead --yes", dead + 1), 0).await?;
     user.cli_over_ssh(&replace, 0).await.map(drop)
 }
 
@@ -172,22 +173,32 @@ async fn setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
         let backup = suggested_command(&user.setup(&setup, 0).await?, "cluster backup")?;
         deploy(user, 1).await?;
         user.cli(&backup, 0).await?;
+        lose_the_only_log(user).await?;
         let ca = fs::read_to_string(user.home.join(SETUP_DIR).join("ca/ca.crt"))?;
         let rebuild = format!("{setup} --rebuild");
         assert_contains(&user.setup(&rebuild, 5).await?, &["needs no rebuild"])?;
 
         for (index, release, has_backup) in [(1, "one", true), (2, "two", true), (3, "one", false)]
         {
+            if index == 2 {
+                user.setup(&write_directives(user)?, 0).await?;
+            }
             move_h1_to(user, index)?;
             assert_contains(&user.setup(&rebuild, 5).await?, &["still answers"])?;
             user.hosts[index - 1].power_off();
             if index == 1 {
-                assert_contains(&user.cli("status", 69).await?, &["--rebuild"])?;
-                assert_contains(&user.setup(&setup, 69).await?, &["--rebuild", "--from FILE"])?;
+                assert_contains(&user.cli("status", 69).await?, &["`deployinator recover`"])?;
+                assert_contains(&user.setup(&setup, 69).await?, &["`deployinator recover`"])?;
                 fail_with_a_damaged_backup(user, &rebuild).await?;
             }
             let from = if has_backup { " --from fleet.backup" } else { "" };
-            let output = user.setup(&format!("{rebuild}{from}"), 0).await?;
+            let output = if index == 2 {
+                let output = recover(user, &format!("h1 --lost h1{from}"), 0).await?;
+                assert_is_protected(&internet)?;
+                output
+            } else {
+                user.setup(&format!("{rebuild}{from}"), 0).await?
+            };
             ensure!(output.contains("(TOKEN)") == has_backup, "the secrets are not listed");
             ensure!(user.cli("history", 0).await?.contains("completed") == has_backup);
             ensure!(
@@ -208,6 +219,34 @@ async fn setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
         Ok(())
     })
     .await
+}
+
+async fn recover(user: &Workstation, arguments: &str, code: i32) -> Result<String> {
+    user.cli_over_ssh(format!("recover --yes {arguments}").trim(), code).await
+}
+
+/// Returns the option for `setup`.
+fn write_directives(user: &Workstation) -> Result<String> {
+    fs::write(user.home.join("private.caddy"), "respond /private \"denied\" 401\n")?;
+    Ok("--directives private.caddy".to_owned())
+}
+
+fn assert_is_protected(internet: &Internet) -> Result<()> {
+    assert_contains(&internet.get(&format!("https://{DOMAIN}/private"))?, &["denied 401"])
+}
+
+async fn assert_recovered(user: &Workstation) -> Result<()> {
+    poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
+    assert_contains(&recover(user, "", 0).await?, &["nothing to do"])
+}
+
+async fn lose_the_only_log(user: &Workstation) -> Result<()> {
+    let pids = service_pids(user)?;
+    user.shell(0, "systemctl stop deployinatord; rm /var/lib/deployinator/raft/raft.redb; systemctl start deployinatord")?;
+    recover(user, "", 0).await?;
+    assert_recovered(user).await?;
+    ensure!(service_pids(user)? == pids, "the service was restarted");
+    Ok(())
 }
 
 /// Points the SSH alias `h1` and the domain at the next machine.
@@ -248,28 +287,31 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         })
         .await?;
         let load = internet.start_load();
-        let recover = poll_until("status suggests a recovery", async || {
-            suggested_command(&user.cli("status", 69).await.ok()?, "cluster recover").ok()
+        let preview = poll_until("status suggests a recovery", async || {
+            suggested_command(&user.cli("status", 69).await.ok()?, "recover --lost").ok()
         })
         .await?;
         assert_contains(&user.cli("logs web", 69).await?, &["its lines are missing"])?;
-        user.cli(&recover, 0).await?;
-        let recovered = user.cli(&recover.replace("--dry-run", "--yes"), 0).await?;
-        user.cli(&format!("{} --yes", suggested_command(&recovered, "hosts remove")?), 0).await?;
+        assert_contains(&recover(user, "", 5).await?, &["power it off"])?;
+        assert_contains(&user.cli(&preview, 0).await?, &["rebuild the cluster", "dry run"])?;
+        user.cli(&preview.replace("--dry-run", "--yes"), 0).await?;
+        load.assert_no_failures("a recovery, which reloads Caddy", 1)?;
         ensure!(user.hosts[survivor].pids_of("bin/serve")? == pids, "the service was restarted");
         user.cli("push ./two --wait", 0).await?;
         let page = format!("two {SECRET} upload");
         wait_for_page(user, &internet, &page).await?;
-        load.assert_no_failures("a recovery and a push", 0)?;
+        load.assert_no_failures("a push", 0)?;
 
         // Removing the old voter revoked its access to the secrets, so it needs a new grant when it
         // returns.
-        user.hosts[lost].power_on()?;
-        let grant = poll_until("the old voter joins", async || {
+        boot_again(user, lost).await?;
+        poll_until("the old voter joins", async || {
             suggested_command(&user.cli("status", 0).await.ok()?, "secrets grant").ok()
         })
         .await?;
-        user.cli(&grant.replace("HOST", &format!("h{}", lost + 1)), 0).await?;
+        assert_contains(&recover(user, "", 0).await?, &["nothing to do", "If you trust it"])?;
+        load.assert_no_failures("the boot of the old voter", 0)?;
+        take_back(user, lost).await?;
         poll_until("the old voter serves the new release", async || {
             [8080, 8180].into_iter().find(|port| {
                 let url = format!("http://{}:{port}/", user.hosts[lost].address);
@@ -278,18 +320,136 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
             })
         })
         .await?;
-        poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok())
-            .await?;
-        load.assert_no_failures("the return of the old voter", 0)
+        assert_recovered(user).await?;
+        load.assert_no_failures("its return to Caddy's hosts", 1)?;
+        drop(load);
+
+        restore_voter_from_snapshot(user, survivor).await?;
+        lose_laptop_and_voter(user, lost).await?;
+        wait_for_page(user, &internet, &page).await
     })
     .await
 }
 
-/// Makes the service's account survive a reboot. Unlike a real host, a lab host loses `/etc/passwd`
+async fn take_back(user: &Workstation, host: usize) -> Result<()> {
+    let output = recover(user, &format!("h{}", host + 1), 0).await?;
+    assert_contains(&output, &["the secrets of web: TOKEN"])
+}
+
+/// Afterwards, the other host votes.
+async fn restore_voter_from_snapshot(user: &Workstation, host: usize) -> Result<()> {
+    let while_stopped = |script: &str| {
+        user.shell(host, &format!("systemctl stop deployinatord; cd /var/lib/deployinator; {script}; systemctl start deployinatord"))
+    };
+    while_stopped("tar -cf /run/snapshot raft checkpoints.json")?;
+    poll_until("the voter leads", async || user.cli("freeze --reason newer", 0).await.ok()).await?;
+    poll_until("the learner has the freeze", async || {
+        user.shell(1 - host, "grep -q newer /var/lib/deployinator/checkpoints.json").ok()
+    })
+    .await?;
+    while_stopped("tar -xf /run/snapshot")?;
+
+    let keep = poll_until("status suggests a choice", async || {
+        suggested_command(&user.cli("status", 69).await.ok()?, "recover --keep").ok()
+    })
+    .await?;
+    assert_contains(&recover(user, "", 5).await?, &["--keep"])?;
+    user.cli(&format!("{keep} --yes"), 0).await?;
+    assert_contains(&user.cli("status", 0).await?, &["newer"])?;
+    user.cli("thaw", 0).await?;
+    assert_recovered(user).await
+}
+
+async fn lose_laptop_and_voter(user: &mut Workstation, lost: usize) -> Result<()> {
+    ensure!(voter(user)? == lost);
+    user.hosts[lost].power_off();
+    fs::rename(user.home.join(".config"), user.home.join("lost"))?;
+    let name = format!("h{}", lost + 1);
+    let arguments = format!("h{} --lost {name}", 2 - lost);
+    assert_contains(&recover(user, &arguments, 5).await?, &["--replace-ca"])?;
+    recover(user, &format!("{arguments} --replace-ca"), 0).await?;
+
+    boot_again(user, lost).await?;
+    user.cli(&format!("ban add --host {name} --reason unknown"), 0).await?;
+    assert_contains(&recover(user, &name, 5).await?, &["banned"])?;
+    user.cli(&format!("ban lift --host {name} --reason checked"), 0).await?;
+    take_back(user, lost).await?;
+    assert_old_admin_is_refused(user).await?;
+    assert_recovered(user).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recover_survives_either_host_during_a_migration() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
+        user.setup(&format!("h1 h2 {WEB_ARGS}"), 0).await?;
+        let lost = voter(user)?;
+        let internet = Internet::start(user, lost).await?;
+        let directives = write_directives(user)?;
+        user.setup(&format!("--domain {DOMAIN} {ACME} --install {directives}"), 0).await?;
+        deploy(user, 2).await?;
+
+        // The host is first lost as the voter and front host, and then as the learner.
+        persist_account(user, lost)?;
+        for release in ["two", "three"] {
+            let migrator = start_migration(user, release).await?;
+            user.hosts[lost].power_off();
+            point_dns_to(user, &[1 - lost])?;
+            let output = recover(user, &format!("--lost h{}", lost + 1), 0).await?;
+            assert_is_protected(&internet)?;
+
+            user.shell(1 - lost, &format!("touch /run/{release}"))?;
+            if migrator == lost {
+                let resolve = suggested_command(&output, "migration resolve")?;
+                let resolve = resolve.replace("|failed|retry", "");
+                user.cli(&format!("{resolve} --yes"), 0).await?;
+            }
+            poll_until("the rollout ends", async || {
+                let status = user.cli("status", 0).await.ok()?;
+                if let Ok(resume) = suggested_command(&status, "resume") {
+                    user.cli(&resume, 0).await.ok()?;
+                }
+                user.cli("watch", 0).await.ok()
+            })
+            .await?;
+            wait_for_page(user, &internet, &format!("{release} {SECRET} upload")).await?;
+
+            boot_again(user, lost).await?;
+            take_back(user, lost).await?;
+            assert_recovered(user).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Pushes a release whose migration runs until `/run/RELEASE` exists. Returns its host.
+async fn start_migration(user: &Workstation, release: &str) -> Result<usize> {
+    write_release(user, release)?;
+    let script = user.home.join(release).join("bin/migrate");
+    fs::copy(script.with_file_name("serve"), &script)?;
+    fs::write(script, format!("#!/bin/sh\nuntil [ -e /run/{release} ]; do sleep 1; done\n"))?;
+    user.cli(&format!("push ./{release}"), 0).await?;
+    poll_until("the migration runs", async || {
+        user.hosts.iter().position(|it| it.pids_of("bin/migrate").is_ok_and(|it| !it.is_empty()))
+    })
+    .await
+}
+
+/// Boots a host after [`persist_account`], with SSH.
+async fn boot_again(user: &mut Workstation, host: usize) -> Result<()> {
+    user.hosts[host].power_on()?;
+    let config = user.hosts[host].disk.join("sshd_config");
+    let sshd = format!("/usr/sbin/sshd -D -e -f '{}'", config.display());
+    user.shell(host, &format!("mkdir -p /run/sshd; systemd-run --unit lab-sshd {sshd}"))?;
+    let address = (user.hosts[host].address, 22);
+    poll_until("sshd listens", async || std::net::TcpStream::connect(address).ok().map(drop)).await
+}
+
+/// Makes the accounts and logins survive a reboot. Unlike a real host, a lab host loses `/etc/passwd`
 /// at each boot.
 fn persist_account(user: &Workstation, host: usize) -> Result<()> {
     let script = r"
-tar -C / -cf /usr/local/accounts.tar etc/passwd etc/group var/lib/deployinator-homes
+tar -C / -cf /usr/local/accounts.tar etc/passwd etc/group etc/shadow etc/hosts etc/sudoers.d/lab etc/ssh/lab_keys var/lib/deployinator-homes
 mkdir -p /etc/systemd/system/deployinatord.service.d
 printf '[Service]\nExecStartPre=/usr/bin/tar -C / -xf /usr/local/accounts.tar\n' > /etc/systemd/system/deployinatord.service.d/lab.conf";
     user.shell(host, script).map(drop)

@@ -32,7 +32,7 @@ pub(super) fn rewrite(line: &str, message: &str) -> String {
 fn replacement(command: &str, message: &str) -> Option<String> {
     // The hint for an outdated voter names the log to discard, but `recover` takes the other.
     let host_after = |start: &str| message.split_once(start)?.1.split([' ', '`']).next();
-    if let Some(voter) = host_after("`deployinator cluster recover --lost ")
+    if let Some(voter) = host_after(" cluster recover --lost ")
         && let Some(ahead) = host_after("`--lost ")
     {
         if command.starts_with("--lost ") {

@@ -100,6 +100,9 @@ impl Plan {
         let lacks_ca =
             survey.local.pending_ca.is_some() || hosts.iter().all(|it| it.host.is_foreign(ca));
         let replaces_ca = args.replace_ca && (lacks_ca || !survey.can_certify);
+        if survey.local.pending_ca.is_some() && !replaces_ca {
+            return refuse("the replacement of the CA is unfinished", "add `--replace-ca`");
+        }
         if lacks_ca && !replaces_ca {
             return Err(hosts[0].host.foreign_refusal(&survey.fleet, CA_HINT));
         }
@@ -140,7 +143,7 @@ fn rebuild(survey: &Survey, args: &Options) -> Result<Plan, Failure> {
         let text = format!("this machine knows no host of fleet {}", survey.fleet);
         return refuse(
             text,
-            "name them: `deployinator recover USER@HOST`. If `setup` has not created the fleet, see `deployinator status`",
+            "name them: `deployinator recover USER@HOST`. If setup has not created the fleet, see `deployinator status`",
         );
     }
     old.retain(|name| survey.hosts.iter().all(|it| it.name != *name || it.host.is_new()));
@@ -260,7 +263,11 @@ impl Planner<'_> {
                 "nothing shows that it was in this fleet: leave it out, or reinstall it",
             ));
         }
-        if has_left && !is_named {
+        // An unfinished replacement records only the hosts that it has reached.
+        let was_skipped = replaces_ca
+            && self.survey.local.hosts.iter().all(|it| it.name != *name)
+            && host.facts.ca != self.survey.hosts[0].host.facts.ca;
+        if (has_left || was_skipped) && !is_named {
             let advice = format!(
                 "power it off; or if you trust it, take it back: `deployinator recover {}`",
                 host.ssh

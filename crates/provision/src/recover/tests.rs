@@ -229,6 +229,17 @@ fn host_returns_only_if_named() {
 }
 
 #[test]
+fn resumed_replacement_takes_a_skipped_host_only_if_named() {
+    let mut survey = fleet(2);
+    survey.local.pending_ca = survey.ca.clone();
+    survey.local.hosts.pop();
+    survey.hosts[1].host.facts.ca = Some("old".into());
+    assert_refused(&survey, "", "unfinished");
+    assert_refused(&survey, "--replace-ca", "recover h2`");
+    assert_eq!(plan(&survey, "h2 --replace-ca").unwrap(), [ReplaceCa, ApplyRecord]);
+}
+
+#[test]
 fn banned_host_never_returns() {
     let mut survey = with_returned_host();
     for (kind, name) in [("host", "h2"), ("key", "key2")] {
