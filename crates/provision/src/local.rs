@@ -50,6 +50,9 @@ pub struct Record {
     pub pending_ca: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuild: Option<Rebuild>,
+    /// A run of `recover` has not passed its final checks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_recovering: bool,
 }
 
 /// An unfinished `setup --rebuild`.
@@ -77,6 +80,7 @@ impl Record {
             ssh_config: None,
             pending_ca: None,
             rebuild: None,
+            is_recovering: false,
         }
     }
 }

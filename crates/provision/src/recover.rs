@@ -3,12 +3,16 @@
 
 mod majority;
 mod plan;
+mod rebuild;
 mod steps;
 mod survey;
 #[cfg(test)]
 mod tests;
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use api::{Exit, Failure};
 use clap::Args;
@@ -73,7 +77,19 @@ pub async fn prepare(
     is_named: bool,
 ) -> Result<Plan, Failure> {
     session.progress(&format!("checking the hosts of fleet {}", session.local.fleet));
-    let mut plan = Plan::new(&survey::run(session, args).await?, args)?;
+    let mut survey = survey::run(session, args).await?;
+
+    // The leader takes a while to miss a host that was just powered off.
+    let started = Instant::now();
+    while let Some(name) = survey.still_heard(&args.lost)
+        && started.elapsed() < args.timeout
+    {
+        session.progress(&format!("waiting until the leader no longer hears {name}"));
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        survey = survey::run(session, args).await?;
+    }
+
+    let mut plan = Plan::new(&survey, args)?;
     if plan.steps.contains(&Step::ReplaceCa) {
         let hosts = plan.survivors.iter().map(|it| it.host.ssh.clone()).collect();
         let options = ReplaceCa { hosts, without: args.lost.clone(), ..ReplaceCa::default() };

@@ -30,7 +30,7 @@ pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8,
         return context
             .finish(&session::dry_run(Done { details, ..Done::plain("recover --dry-run") }));
     }
-    details.iter().for_each(|line| session.progress(line));
+    details.iter().chain(&plan.notes).for_each(|line| session.progress(line));
     let (assumption, risk) = if options.lost.is_empty() {
         ("you trust the hosts in this plan".to_owned(), "the steps above run")
     } else {

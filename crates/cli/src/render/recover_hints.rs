@@ -24,9 +24,15 @@ pub(super) fn is_enabled() -> bool {
 
 /// Rewrites the suggested commands in a `line` of `message`.
 pub(super) fn rewrite(line: &str, message: &str) -> String {
-    let parts =
-        line.split('`').map(|part| replacement(part, message).unwrap_or_else(|| part.to_owned()));
-    parts.collect::<Vec<_>>().join("`")
+    let mut parts: Vec<String> = Vec::new();
+    for part in line.split('`') {
+        // `--lost` is only for a dead host, but `hosts remove` also has other uses.
+        let is_gone = parts.last().is_some_and(|text| text.contains("permanently"));
+        let may_be_alive = part.starts_with("deployinator hosts remove") && !is_gone;
+        let new = replacement(part, message).filter(|_| !may_be_alive);
+        parts.push(new.unwrap_or_else(|| part.to_owned()));
+    }
+    parts.join("`")
 }
 
 fn replacement(command: &str, message: &str) -> Option<String> {
@@ -61,7 +67,11 @@ mod tests {
             (&*outdated, "the log of h2: `deployinator recover --keep h2`"),
             (&*outdated, "distrust h2, use `--keep h1`"),
             (&*no_quorum, "`deployinator recover --lost h1 h2 --dry-run`"),
-            ("`deployinator hosts remove h2 --reason WHY`", "`deployinator recover --lost h2`"),
+            ("let it rejoin: `deployinator hosts remove h2 --reason WHY`", "hosts remove h2"),
+            (
+                "permanently gone: `deployinator hosts remove h2 --reason WHY`",
+                "`deployinator recover --lost h2`",
+            ),
             ("`deployinator cluster choose --log --reason WHY`", "recover --keep-log`"),
             ("`deployinator hosts exclude h2 --reason WHY`", "hosts exclude h2 --reason WHY`"),
         ] {

@@ -38,6 +38,14 @@ pub(super) async fn await_agents(
         found.push(cluster::poll(session, NOT_READY, args.timeout, inspect).await?);
     }
     found.sort_by_key(|host| std::cmp::Reverse(host.rank()));
+
+    // Revisions of different clusters cannot be compared.
+    let cluster = found[0].agent.forming.cluster();
+    if let Some(rival) =
+        found.iter().find(|it| it.has_majority() && it.agent.forming.cluster() != cluster)
+    {
+        return plan::refuse_two_clusters(rival, &found[0]);
+    }
     Ok(found)
 }
 

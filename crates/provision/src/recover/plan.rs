@@ -3,11 +3,11 @@
 use std::{collections::BTreeSet, fmt};
 
 use api::{Failure, Stale, v1::StatusResponse};
-use model::{HostId, ServiceName};
+use model::{HostId, ServiceName, fleet::since};
 
 use super::{
-    Options, refuse,
-    survey::{Survey, Surveyed, View},
+    Options, rebuild, refuse,
+    survey::{BanList, Survey, Surveyed, View},
 };
 use crate::{join, replace_ca};
 
@@ -82,9 +82,8 @@ struct Planner<'a> {
 impl Plan {
     pub(super) fn new(survey: &Survey, args: &Options) -> Result<Self, Failure> {
         let (bare, hosts): (Vec<_>, Vec<_>) = survey.hosts.iter().partition(|it| it.host.is_new());
-        let rebuilt = survey.local.rebuild.as_ref().and_then(|it| it.host.as_ref());
-        if hosts.iter().all(|it| Some(&it.host.ssh) == rebuilt) {
-            return rebuild(survey, args);
+        if rebuild::is_needed(survey, args) {
+            return rebuild::plan(survey, args);
         }
         if let Some(new) = bare.first() {
             let next =
@@ -93,7 +92,10 @@ impl Plan {
         }
         if args.from.is_some() {
             let next = "omit --from. If the history is lost, `deployinator status` then shows how to restore it";
-            return refuse("the fleet still has hosts, whose state is newer than a backup", next);
+            return refuse(
+                "a host still has an agent's state, which may be newer than the backup",
+                next,
+            );
         }
 
         let ca = survey.ca.as_deref();
@@ -123,6 +125,12 @@ impl Plan {
         for host in hosts {
             planner.plan_host(host, replaces_ca)?;
         }
+        if let Some(name) = survey.still_heard(&args.lost) {
+            return refuse(
+                format!("{name} is named as lost, but the leader still hears it"),
+                "power it off; or name a login that works, as USER@HOST",
+            );
+        }
         planner.plan_lost()?;
         planner.plan_sites()?;
         planner.finish(replaces_ca)
@@ -137,36 +145,8 @@ impl Plan {
     }
 }
 
-fn rebuild(survey: &Survey, args: &Options) -> Result<Plan, Failure> {
-    let mut old = survey.recorded_names();
-    if old.is_empty() {
-        let text = format!("this machine knows no host of fleet {}", survey.fleet);
-        return refuse(
-            text,
-            "name them: `deployinator recover USER@HOST`. If setup has not created the fleet, see `deployinator status`",
-        );
-    }
-    old.retain(|name| survey.hosts.iter().all(|it| it.name != *name || it.host.is_new()));
-    check_lost(survey, args, old.iter())?;
-
-    let ([new], [_]) = (&survey.hosts[..], &args.hosts[..]) else {
-        return refuse(
-            "no host of the fleet is left",
-            "name one new host, as USER@HOST before the options. Add `--from FILE` if you have a cluster backup",
-        );
-    };
-    let Some(record_date) = survey.spare_date.clone().filter(|_| survey.record.serial > 0) else {
-        return refuse(
-            "this machine has no record of the fleet's services",
-            "repeat your first setup command with `--rebuild`, and with all options of its site",
-        );
-    };
-    let steps = [Step::Rebuild { host: new.name.clone(), record_date }].into();
-    Ok(Plan { steps, ..Plan::default() })
-}
-
 /// A cut link looks like a dead host, so only the user can say that one is off.
-fn check_lost<'a>(
+pub(super) fn check_lost<'a>(
     survey: &Survey,
     args: &Options,
     absent: impl Iterator<Item = &'a HostId>,
@@ -201,11 +181,15 @@ fn choose_reference<'a>(hosts: Vec<&'a Surveyed>, args: &Options) -> Result<&'a 
     };
     match leading.find(|it| Some(&it.name) == args.keep.as_ref()) {
         Some(kept) => Ok(kept),
-        None => refuse(
-            format!("{} and {} are in different clusters", rival.name, best.name),
-            "compare `deployinator history` on both, and add `--keep NAME`",
-        ),
+        None => refuse_two_clusters(rival, best),
     }
+}
+
+pub(super) fn refuse_two_clusters<T>(one: &Surveyed, other: &Surveyed) -> Result<T, Failure> {
+    refuse(
+        format!("{} and {} are in different clusters", one.name, other.name),
+        "compare `deployinator history` on both, and add `--keep NAME`",
+    )
 }
 
 /// The host that loses its log, if the only voter is behind its peer.
@@ -248,10 +232,16 @@ impl Planner<'_> {
         let has_other_ca = !replaces_ca && host.is_foreign(self.survey.ca.as_deref());
         let is_elsewhere =
             agent.forming.cluster().is_some_and(|it| it.as_str() != self.view.cluster);
+        let ancestors = &self.reference.agent.forming.predecessors;
+        let has_own_history = has_majority
+            && is_elsewhere
+            && agent.forming.cluster().is_some_and(|it| !ancestors.contains(it));
+        let is_second_cluster = is_elsewhere && surveyed.has_majority();
         let has_left = has_other_ca
             || self.survey.record.is_returning(host)
             || (has_majority && !is_member)
-            || (is_elsewhere && surveyed.has_majority());
+            || has_own_history
+            || is_second_cluster;
 
         if has_other_ca && !self.was_ours(surveyed) {
             // The address of a lost host may now belong to another fleet.
@@ -263,6 +253,13 @@ impl Planner<'_> {
                 "nothing shows that it was in this fleet: leave it out, or reinstall it",
             ));
         }
+        if self.args.lost.contains(name) {
+            return Err(host.refusal(
+                "it is named as lost, but answers",
+                "power it off; or to repair it, take it out of --lost",
+            ));
+        }
+
         // An unfinished replacement records only the hosts that it has reached.
         let was_skipped = replaces_ca
             && self.survey.local.hosts.iter().all(|it| it.name != *name)
@@ -272,20 +269,24 @@ impl Planner<'_> {
                 "power it off; or if you trust it, take it back: `deployinator recover {}`",
                 host.ssh
             );
-            if is_member {
+            if is_member || is_second_cluster {
                 return Err(host.refusal("it was removed, or has another CA or cluster", &advice));
             }
             self.plan.notes.push(format!("{name} has left the fleet, but still runs: {advice}"));
             return Ok(());
         }
-        self.check_usable(surveyed)?;
+        self.check_usable(surveyed, !is_named && (replaces_ca || agent.is_expired))?;
+
+        let was_reset = self.reference.agent.log.was_reset(surveyed);
+        let is_detached = has_left && (has_other_ca || is_elsewhere || was_reset);
+        if is_detached && has_majority {
+            self.check_discard(surveyed, has_own_history)?;
+        }
 
         let steps = &mut self.plan.steps;
         if has_other_ca || (agent.is_expired && !replaces_ca) {
             steps.insert(Step::Certify(name.clone()));
         }
-        let was_reset = self.reference.agent.log.was_reset(surveyed);
-        let is_detached = has_left && (has_other_ca || is_elsewhere || was_reset);
         if has_left {
             if replaces_ca || !has_majority || self.reference.agent.bans.is_none() {
                 return Err(host.refusal(
@@ -304,11 +305,75 @@ impl Planner<'_> {
             self.plan.survivors.push(surveyed.clone());
         }
 
-        // Without the fleet's folder, a host is named only for its login.
-        if has_left || (is_named && !replaces_ca && !self.survey.local.hosts.is_empty()) {
+        // A member may be named only for its login.
+        let wants_grants = is_named
+            && !replaces_ca
+            && !self.survey.local.hosts.is_empty()
+            && (self.knows_revocations() || !self.survey.recorded_names().contains(name));
+        if has_left || wants_grants {
             self.plan_grants(surveyed, is_detached);
         }
+        self.plan_pending_grants(name);
         Ok(())
+    }
+
+    /// Only the user can give up a history that the reference does not continue.
+    fn check_discard(&self, loser: &Surveyed, has_own_history: bool) -> Result<(), Failure> {
+        let kept = self.survey.hosts.iter().find(|it| Some(&it.name) == self.args.keep.as_ref());
+        let Some(kept) = kept else {
+            return if has_own_history {
+                refuse_two_clusters(loser, self.reference)
+            } else {
+                Ok(())
+            };
+        };
+        if kept.name == loser.name
+            || kept.agent.forming.cluster() != self.reference.agent.forming.cluster()
+        {
+            let next = format!(
+                "start the agents of its cluster, or see \"Rebuilt twice\" in the recovery reference. To discard its history: `--keep {}`",
+                self.reference.name
+            );
+            return Err(kept.host.refusal(
+                "its history cannot be kept: it has left the fleet, or has no majority",
+                &next,
+            ));
+        }
+        Ok(())
+    }
+
+    fn knows_revocations(&self) -> bool {
+        let agent = &self.reference.agent;
+        agent.status.fleet_level >= since::REVOCATIONS && !agent.log.0.is_null()
+    }
+
+    /// The grants that an interrupted run has left.
+    fn plan_pending_grants(&mut self, name: &HostId) {
+        for (_, service) in self.survey.local.pending_grants.iter().filter(|it| it.0 == *name) {
+            let is_planned = self.plan.steps.iter().any(|it| matches!(it, Step::Grant { host, service: own, .. } if host == name && own == service));
+            if self.knows_revocations() {
+                self.plan_grant(name, service.clone(), true);
+            } else if !is_planned {
+                self.plan.notes.push(format!("an earlier run may have left {name} without secrets. If it should have them: `deployinator secrets grant {name} --service {service}`"));
+            }
+        }
+    }
+
+    /// A working cluster overrules its hosts' copies, which may have bans that were lifted.
+    fn ban_lists(&self, subject: &HostId) -> Vec<&BanList> {
+        let reference = self.reference;
+        let current = reference.agent.bans.as_ref().filter(|_| reference.has_majority());
+        let mut lists = Vec::from_iter(current);
+        for it in &self.survey.hosts {
+            let is_ours = it.host.facts.ca == reference.host.facts.ca || self.was_ours(it);
+            let is_overruled = current.is_some()
+                && (it.name == *subject
+                    || it.agent.forming.cluster() == reference.agent.forming.cluster());
+            if is_ours && !is_overruled {
+                lists.extend(it.agent.bans.iter().chain(&it.agent.stored_bans));
+            }
+        }
+        lists
     }
 
     /// Whether a host with another CA was in this fleet. Two fleets may have the same name, and
@@ -328,8 +393,13 @@ impl Planner<'_> {
             && (has_former_ca || (is_ancestor && lists_member))
     }
 
-    fn check_usable(&self, Surveyed { name, host, agent }: &Surveyed) -> Result<(), Failure> {
-        let mut bans = self.reference.agent.bans.iter().flat_map(|it| &it.bans);
+    fn check_usable(
+        &self,
+        Surveyed { name, host, agent }: &Surveyed,
+        gets_key_unnamed: bool,
+    ) -> Result<(), Failure> {
+        let lists = self.ban_lists(name);
+        let mut bans = lists.iter().flat_map(|it| &it.bans);
         let is_banned = bans.any(|ban| match ban.kind.as_str() {
             "host" => ban.name == name.as_str(),
             kind => kind == "key" && agent.keys.contains(&ban.name),
@@ -346,10 +416,10 @@ impl Planner<'_> {
                 "it is banned",
                 "power it off, and name it only with --lost; see `deployinator ban list`",
             )
-        } else if self.args.lost.contains(name) {
+        } else if gets_key_unnamed && lists.is_empty() {
             (
-                "it is named as lost, but answers",
-                "power it off; or to repair it, take it out of --lost",
+                "it needs a new key, but no host knows the fleet's bans",
+                "if you trust it, name it as USER@HOST",
             )
         } else if agent.is_disk_full {
             ("the disk of its state directory is full", "free some space there")
@@ -365,17 +435,19 @@ impl Planner<'_> {
     }
 
     fn plan_grants(&mut self, Surveyed { name, host, .. }: &Surveyed, loses_grants: bool) {
-        let cluster = &self.reference.agent;
         for service in host.facts.files.service_names() {
-            let found =
-                cluster.secrets.iter().find(|it| it.in_use && it.service == service.as_str());
-            let Some(found) = found else { continue };
-            let is_granted = found.hosts.iter().any(|it| it.granted && it.host == name.as_str());
-            if (loses_grants || !is_granted) && !cluster.log.may_be_revoked(name, &service) {
-                let secrets =
-                    join(found.secrets.iter().map(|it| &it.name).collect::<BTreeSet<_>>());
-                self.plan.steps.insert(Step::Grant { host: name.clone(), service, secrets });
-            }
+            self.plan_grant(name, service, loses_grants);
+        }
+    }
+
+    fn plan_grant(&mut self, name: &HostId, service: ServiceName, loses_grants: bool) {
+        let cluster = &self.reference.agent;
+        let found = cluster.secrets.iter().find(|it| it.in_use && it.service == service.as_str());
+        let Some(found) = found else { return };
+        let is_granted = found.hosts.iter().any(|it| it.granted && it.host == name.as_str());
+        if (loses_grants || !is_granted) && !cluster.log.may_be_revoked(name, &service) {
+            let secrets = join(found.secrets.iter().map(|it| &it.name).collect::<BTreeSet<_>>());
+            self.plan.steps.insert(Step::Grant { host: name.clone(), service, secrets });
         }
     }
 
@@ -409,6 +481,14 @@ impl Planner<'_> {
     fn plan_sites(&mut self) -> Result<(), Failure> {
         let names: Vec<HostId> = self.plan.hosts().map(|it| it.name.clone()).collect();
         let front = self.args.front.as_ref().or(names.first().filter(|_| names.len() == 1));
+        if self.args.front.is_some()
+            && self.survey.record.services.values().all(|it| it.active_site().is_none())
+        {
+            return refuse(
+                "no site is stored, so --front has nothing to move",
+                "omit --front; then run `deployinator setup --service NAME --domain DOMAIN --install`, with any `--directives FILE` that the site had",
+            );
+        }
         for (name, service) in &self.survey.record.services {
             let Some(site) = service.active_site() else { continue };
             let urls = site.options.urls();
@@ -441,7 +521,9 @@ impl Planner<'_> {
         }
 
         // Applying the record waits for all hosts, so it also reports one that is cut off.
-        let is_unfinished = !survey.local.pending_grants.is_empty()
+        let is_unfinished = survey.local.is_recovering
+            || plan.hosts().any(|it| it.host.facts.caddy.is_reload_due)
+            || !survey.local.pending_grants.is_empty()
             || survey.recorded_names() != plan.hosts().map(|it| it.name.clone()).collect()
             || plan
                 .hosts()

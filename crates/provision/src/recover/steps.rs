@@ -38,6 +38,8 @@ pub async fn apply(
         timeout: args.timeout,
         ..Setup::default()
     };
+    session.local.record.is_recovering |=
+        plan.survivors.is_empty() || plan.steps.contains(&Step::ApplyRecord);
     if plan.survivors.is_empty() {
         return rebuild(session, setup, args, operator).await;
     }
@@ -46,6 +48,12 @@ pub async fn apply(
         Some(new_ca) => replace_ca::install(session, new_ca).await?,
         None => save_logins(session, plan)?,
     }
+    // Only the grants in the confirmed plan are made.
+    let grants = plan.steps.iter().filter_map(|step| match step {
+        Step::Grant { host, service, .. } => Some((host.clone(), service.clone())),
+        _ => None,
+    });
+    session.local.record.pending_grants = grants.collect();
     for step in &plan.steps {
         prepare_hosts(session, plan, step, &mut setup)?;
     }
@@ -55,7 +63,7 @@ pub async fn apply(
         replace_ca::finish(session, new_ca).await?;
     }
     if plan.steps.contains(&Step::ApplyRecord) {
-        setup::run(session, &setup, &operator.name).await?;
+        finish(session, &setup, operator).await?;
     }
 
     // A host compares its disk only once it has joined, so the plan may lack this step.
@@ -93,7 +101,18 @@ async fn rebuild(
         https: Https { install: true, ..Https::default() },
         ..common
     };
-    Ok(setup::run(session, &setup, &operator.name).await?.details)
+    finish(session, &setup, operator).await
+}
+
+async fn finish(
+    session: &mut Session,
+    setup: &Setup,
+    operator: &Operator,
+) -> Result<Vec<String>, Failure> {
+    let summary = setup::run(session, setup, &operator.name).await?;
+    session.local.record.is_recovering = false;
+    session.local.save()?;
+    Ok(summary.details)
 }
 
 /// An invited admin gets a fleet folder here, without the CA's key.
@@ -156,9 +175,6 @@ fn prepare_hosts(
                 session.warn(&format!("{name} had no usable log, and starts without one"));
             }
         }
-        Step::Grant { host, service, .. } => {
-            session.local.record.pending_grants.push((host.clone(), service.clone()));
-        }
         Step::MoveSite { front, .. } => {
             setup.spare_front = Some(front.clone());
             setup.https.install = true;
@@ -210,6 +226,7 @@ async fn repair_cluster(
     }
 
     let log = Log::read(&session.client).await;
+    session.local.record.pending_grants.retain(|(host, service)| !log.is_revoked(host, service));
     let mut removed: Vec<&HostId> =
         hosts.iter().filter(|it| log.was_reset(it)).map(|it| &it.name).collect();
     for step in &plan.steps {

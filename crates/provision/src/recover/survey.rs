@@ -50,11 +50,13 @@ pub(super) struct Surveyed {
 pub(super) struct Agent {
     pub(super) view: Option<View>,
     pub(super) bans: Option<BanList>,
+    pub(super) stored_bans: Option<BanList>,
     /// The id of its state directory.
     pub(super) identity: Option<String>,
     pub(super) forming: forming::Record,
     /// The keys of its own certificate, and of this machine's copy.
     pub(super) keys: Vec<String>,
+    /// Its certificate has expired, or is unreadable.
     pub(super) is_expired: bool,
     pub(super) is_disk_full: bool,
     // These are empty unless the agent accepts this machine's certificate.
@@ -87,11 +89,25 @@ fn staleness<'de, D: serde::Deserializer<'de>>(json: D) -> Result<Option<Stale>,
 pub(super) struct Member {
     pub(super) host: HostId,
     pub(super) address: String,
+    pub(super) quiet_ms: Option<u64>,
 }
 
 #[derive(Clone, Default, Deserialize)]
 pub(super) struct BanList {
     pub(super) bans: Vec<Ban>,
+}
+
+impl BanList {
+    /// Reads the text of an agent's `tls/keys.json`.
+    pub(super) fn stored(book: &str) -> Option<Self> {
+        let book: Value = serde_json::from_str(book).ok()?;
+        let mut bans = Vec::new();
+        for ban in ["bans", "former_bans"].iter().filter_map(|key| book[key].as_array()).flatten() {
+            let (kind, name) = ban.as_str()?.split_once(' ')?;
+            bans.push(Ban { kind: kind.into(), name: name.into() });
+        }
+        Some(Self { bans })
+    }
 }
 
 #[derive(Clone, Deserialize)]
@@ -122,7 +138,11 @@ impl Log {
     }
 
     pub(super) fn may_be_revoked(&self, host: &HostId, service: &ServiceName) -> bool {
-        self.0.is_null() || self.lists("revoked", host, service)
+        self.0.is_null() || self.is_revoked(host, service)
+    }
+
+    pub(super) fn is_revoked(&self, host: &HostId, service: &ServiceName) -> bool {
+        self.lists("revoked", host, service)
     }
 
     fn lists(&self, list: &str, host: &HostId, service: &ServiceName) -> bool {
@@ -150,10 +170,14 @@ impl Surveyed {
         let agent = Agent {
             view: parse(report.get("cluster")),
             bans: parse(report.get("bans")),
+            stored_bans: report
+                .get("book")
+                .and_then(decode_hex)
+                .and_then(|it| BanList::stored(&it)),
             identity: identity["state"].as_str().map(|id| id.replace('-', "")),
             forming: parse(report.get("forming")).unwrap_or_default(),
             keys: keys.iter().flatten().map(|key| key.id().to_string()).collect(),
-            is_expired: has_expired(&pem),
+            is_expired: Expiry::of_pem(&pem).is_none_or(Expiry::has_passed),
             is_disk_full: parse(report.get("free")).is_some_and(|kib: u64| kib < MIN_FREE_KIB),
             ..Agent::default()
         };
@@ -204,11 +228,19 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
     for known in &local.record.hosts {
         survey.add(session, &known.name, &known.ssh)?;
     }
-    let hosts = survey.hosts.iter().map(|it| &it.host).filter(|it| !it.is_new());
-    let trusted = hosts.filter(|it| survey.ca.is_none() || !it.is_foreign(survey.ca.as_deref()));
-    survey.record = FleetRecord::choose(record::spare(local)?, &trusted.collect::<Vec<_>>());
-    for known in survey.record.hosts.clone() {
-        survey.add(session, &known.name, &known.ssh)?;
+    // A record may name further hosts, whose copies may be newer.
+    loop {
+        let inspected = survey.hosts.len();
+        let hosts = survey.hosts.iter().map(|it| &it.host).filter(|it| !it.is_new());
+        let trusted =
+            hosts.filter(|it| survey.ca.is_none() || !it.is_foreign(survey.ca.as_deref()));
+        survey.record = FleetRecord::choose(record::spare(local)?, &trusted.collect::<Vec<_>>());
+        for known in survey.record.hosts.clone() {
+            survey.add(session, &known.name, &known.ssh)?;
+        }
+        if survey.hosts.len() == inspected {
+            break;
+        }
     }
 
     if session.connect().await.is_ok() {
@@ -241,6 +273,18 @@ impl Survey {
         };
         self.silent.insert(name.clone(), cause);
         Ok(())
+    }
+
+    /// One of `lost` that reports to a leader, although SSH does not reach it.
+    pub(super) fn still_heard<'a>(&self, lost: &'a [HostId]) -> Option<&'a HostId> {
+        let leading = self.hosts.iter().filter(|it| it.has_majority() && !lost.contains(&it.name));
+        let views = leading.filter_map(|it| it.agent.view.as_ref());
+        lost.iter().filter(|name| self.hosts.iter().all(|it| it.name != **name)).find(|name| {
+            views.clone().any(|view| {
+                !view.silent.contains(name)
+                    && view.hosts.iter().any(|it| it.host == **name && it.quiet_ms.is_some())
+            })
+        })
     }
 
     pub(super) fn recorded_names(&self) -> BTreeSet<HostId> {

@@ -42,7 +42,11 @@ fn host(number: u8, size: u8) -> Surveyed {
         ("web.toml".into(), "[service.web]\nport = 8080\nuser = 'web'".into()),
     ]);
 
-    let hosts = all.iter().map(|(host, at)| Member { host: host.clone(), address: at.to_string() });
+    let hosts = all.iter().map(|(host, at)| Member {
+        host: host.clone(),
+        address: at.to_string(),
+        quiet_ms: None,
+    });
     let secrets = vec![v1::Secret { name: "TOKEN".into(), ..Default::default() }];
     let agent = Agent {
         view: Some(View { hosts: hosts.collect(), ..View::default() }),
@@ -210,6 +214,10 @@ fn two_clusters_need_a_choice() {
 #[test]
 fn host_returns_only_if_named() {
     let mut survey = with_returned_host();
+    assert_refused(&survey, "", "recover h2`");
+    view(&mut survey.hosts[1]).stale = Some(Stale::default());
+    assert_refused(&survey, "--lost h2", "but answers");
+    assert_refused(&survey, "h2 --keep h2", "cannot be kept");
     assert_eq!(plan(&survey, "").unwrap(), []);
 
     let grant = Grant { host: h(2), service: "web".parse().unwrap(), secrets: "TOKEN".into() };
@@ -259,7 +267,8 @@ fn host_of_another_fleet_is_refused() {
     assert_refused(&survey, "h2 --replace-ca", "nothing shows");
 
     survey.former_cas.push("old".into());
-    assert!(plan(&survey, "h2").is_ok());
+    assert_refused(&survey, "h2", "--keep NAME");
+    assert!(plan(&survey, "h2 --keep h1").is_ok());
     survey.hosts[1].host.facts.saved_as = Some("shop".into());
     assert_refused(&survey, "h2", "`--fleet shop`");
 }
@@ -298,4 +307,75 @@ fn rebuild_needs_a_new_host_and_resumes() {
     survey.hosts[0].host.facts = installed;
     survey.local.rebuild = Some(Rebuild { host: "h2".parse().ok(), ..Rebuild::default() });
     assert_eq!(plan(&survey, "h2 --lost h1").unwrap(), steps);
+}
+
+#[test]
+fn stopped_rival_is_no_survivor() {
+    let mut survey = fleet(2);
+    join_cluster(&mut survey.hosts[1], "r2");
+    survey.hosts[1].agent.view = None;
+    assert_refused(&survey, "h2", "--keep NAME");
+    assert_refused(&survey, "h2 --keep h2", "cannot be kept");
+    assert!(plan(&survey, "h2 --keep h1").unwrap().contains(&SetLogAside(h(2))));
+}
+
+#[test]
+fn bans_of_stopped_agents_count() {
+    let mut survey = fleet(2);
+    for host in &mut survey.hosts {
+        host.agent = Agent { is_expired: true, ..Agent::default() };
+    }
+    assert_refused(&survey, "h1", "no host knows");
+    assert!(plan(&survey, "h1 h2").is_ok());
+
+    let book = json!({ "bans": [model::fleet::Ban::Host(h(2))] });
+    survey.hosts[0].agent.stored_bans = BanList::stored(&book.to_string());
+    assert_refused(&survey, "h1 h2", "it is banned");
+}
+
+#[test]
+fn grants_never_undo_a_revocation() {
+    let mut survey = fleet(1);
+    assert_eq!(plan(&survey, "h1").unwrap(), []);
+    survey.local.pending_grants.push((h(1), "web".parse().unwrap()));
+    assert_eq!(plan(&survey, "").unwrap(), [ApplyRecord]);
+    survey.hosts[0].agent.status.fleet_level = 6;
+    assert!(matches!(plan(&survey, "").unwrap()[0], Grant { .. }));
+    survey.hosts[0].agent.log =
+        Log(json!({ "services": { "web": { "secrets": { "revoked": ["h1"] } } } }));
+    assert_eq!(plan(&survey, "").unwrap(), [ApplyRecord]);
+}
+
+#[test]
+fn host_that_the_leader_hears_is_not_lost() {
+    let mut survey = without_last_host(2);
+    view(&mut survey.hosts[0]).hosts[1].quiet_ms = Some(1);
+    assert_refused(&survey, "--lost h2", "still hears");
+    view(&mut survey.hosts[0]).silent.push(h(2));
+    assert!(plan(&survey, "--lost h2").is_ok());
+}
+
+#[test]
+fn unfinished_work_resumes() {
+    let mut surveys = [fleet(1), fleet(1)];
+    surveys[0].local.is_recovering = true;
+    surveys[1].hosts[0].host.facts.caddy.is_reload_due = true;
+    for survey in surveys {
+        assert_eq!(plan(&survey, "").unwrap(), [ApplyRecord]);
+    }
+}
+
+#[test]
+fn front_needs_a_stored_site() {
+    assert_refused(&fleet(1), "--front h1", "--directives");
+}
+
+#[test]
+fn rebuild_ignores_leftover_settings_and_strangers() {
+    let mut survey = fleet(2);
+    survey.hosts[0].host.facts.has_state = false;
+    let arguments = "h1 --lost h2 --from backup";
+    assert_refused(&survey, arguments, "still has");
+    survey.hosts[1].host.facts.ca = Some("other".into());
+    assert!(matches!(plan(&survey, arguments).unwrap()[..], [Step::Rebuild { .. }]));
 }

@@ -40,8 +40,9 @@ pub(super) async fn check(
 
 pub(super) fn without_front(service: &ServiceName) -> Failure {
     let next = format!(
-        "choose a host: `deployinator recover --front NAME`, or with a new domain \
-         `deployinator setup --service {service} --domain DOMAIN --install`; or do without: \
+        "set the site up again, with any `--directives FILE` that it had: \
+         `deployinator setup --service {service} --domain DOMAIN --install`; or if the fleet's \
+         record has the site, move it: `deployinator recover --front NAME`; or do without: \
          `deployinator setup --service {service} --no-domain`"
     );
     let text =
