@@ -305,7 +305,7 @@ impl Transaction {
             match session.run(&host.ssh, "save the fleet's record", &requests) {
                 // A full disk must not block the commands that free or remove the host.
                 Err(error) if error.fault == crate::ssh::Fault::Write => {
-                    session.warn_once(&Failure::from(error).text)
+                    session.warn_once(&Failure::from(error).text);
                 }
                 result => drop(result?),
             }

@@ -111,7 +111,7 @@ impl Plan {
 
         let trusted = hosts.iter().copied().filter(|it| replaces_ca || !it.host.is_foreign(ca));
         let reference = choose_reference(
-            trusted.filter(|it| !survey.record.is_returning(&it.host)).collect(),
+            &trusted.filter(|it| !survey.record.is_returning(&it.host)).collect::<Vec<_>>(),
             args,
         )?;
         let view = reference.agent.view.clone().unwrap_or_default();
@@ -164,7 +164,7 @@ pub(super) fn check_lost<'a>(
     refuse(text, &next)
 }
 
-fn choose_reference<'a>(hosts: Vec<&'a Surveyed>, args: &Options) -> Result<&'a Surveyed, Failure> {
+fn choose_reference<'a>(hosts: &[&'a Surveyed], args: &Options) -> Result<&'a Surveyed, Failure> {
     let Some(best) =
         hosts.iter().max_by_key(|it| (it.has_majority(), !it.agent.log.0.is_null(), it.rank()))
     else {
