@@ -20,10 +20,10 @@ pub fn unchanged(failure: impl Into<Failure>) -> Failure {
 /// Adds the advice to run the command again. For failures that occur after a host was changed.
 pub fn incomplete(failure: impl Into<Failure>) -> Failure {
     let failure = failure.into();
-    let resume = "; then run the same command again to resume";
-    let next =
-        failure.next.as_deref().unwrap_or("fix the cause").trim_end_matches(resume).to_owned()
-            + resume;
+    let mut next = failure.next.unwrap_or_else(|| "fix the cause".to_owned());
+    if !next.contains("the same command again") {
+        next += "; then run the same command again to resume";
+    }
     Failure::new(Exit::Failed, failure.text, Some(&next))
 }
 

@@ -181,7 +181,7 @@ pub async fn update_without(
         let mut inputs = Inputs::gather(session, &mut args, None).await?;
         let plan = prepare(session, &args, &mut inputs).await?;
         apply::run(session, &args, &plan, &mut inputs, None, operator).await?;
-        for gap in plan.without_front.iter().map(readiness::without_front) {
+        for gap in plan.without_front.iter().map(|name| readiness::without_front(&plan, name)) {
             session.warn(&format!("{}; {}", gap.text, gap.next.unwrap_or_default()));
         }
         Ok(inputs.findings.closed_ports)

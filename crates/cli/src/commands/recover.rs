@@ -62,6 +62,11 @@ pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8,
     if by.reason.trim().is_empty() {
         by.reason = "recover".into();
     }
+    // The first wait would otherwise leave a handler that swallows Ctrl-C during later steps.
+    let _ = signal_hook::flag::register_conditional_default(
+        signal_hook::consts::SIGINT,
+        std::sync::Arc::new(true.into()),
+    );
     let applied = recover::apply(&mut session, &plan, &options, &operator(by)).await;
     let mut details = applied.map_err(incomplete)?;
     details.extend(plan.notes);

@@ -24,6 +24,7 @@ pub enum Step {
     Certify(HostId),
     SetLogAside(HostId),
     Start(HostId),
+    StartCaddy(HostId),
     DiscardLog(HostId),
     RestoreMajority,
     Remove(HostId),
@@ -45,6 +46,7 @@ impl fmt::Display for Step {
             Self::Certify(host) => format!("give {host} a new key and certificate"),
             Self::SetLogAside(host) => format!("set the log of {host} aside"),
             Self::Start(host) => format!("start the agent of {host}, and set its log aside if it is damaged"),
+            Self::StartCaddy(host) => format!("start Caddy on {host}"),
             Self::DiscardLog(host) => format!("discard the changes that only the log of {host} has"),
             Self::RestoreMajority => "unless a majority answers, rebuild the cluster from the remaining logs or disks; the latest changes may be lost, and rollouts pause".into(),
             Self::Remove(host) => format!("remove {host}, and release its locks; its persistent folders are not copied"),
@@ -105,7 +107,10 @@ impl Plan {
         if survey.local.pending_ca.is_some() && !replaces_ca {
             return refuse("the replacement of the CA is unfinished", "add `--replace-ca`");
         }
-        if lacks_ca && !replaces_ca {
+        let is_saved_otherwise = hosts.iter().all(|it| {
+            it.host.facts.saved_as.as_ref().is_some_and(|name| name != survey.fleet.as_str())
+        });
+        if lacks_ca && (!replaces_ca || (is_saved_otherwise && survey.local.pending_ca.is_none())) {
             return Err(hosts[0].host.foreign_refusal(&survey.fleet, CA_HINT));
         }
 
@@ -299,9 +304,18 @@ impl Planner<'_> {
             }
             steps.insert(Step::TakeBack(name.clone()));
             self.plan.returning.push(surveyed.clone());
+            if host.facts.record.is_none() {
+                let people =
+                    join(host.facts.files.settings().iter().flat_map(|it| it.people.keys()));
+                self.plan.notes.push(format!("{name} has no record, so it keeps its own settings and sites, and the roles of {people}"));
+            }
         } else {
             steps.extend(agent.view.is_none().then(|| Step::Start(name.clone())));
             steps.extend((agent.view.is_none() || was_reset).then_some(Step::Rejoin));
+            let caddy = &host.facts.caddy;
+            let is_down =
+                !caddy.is_running && caddy.imports_sites() && caddy.sites().next().is_some();
+            steps.extend(is_down.then(|| Step::StartCaddy(name.clone())));
             self.plan.survivors.push(surveyed.clone());
         }
 
@@ -419,7 +433,7 @@ impl Planner<'_> {
         } else if gets_key_unnamed && lists.is_empty() {
             (
                 "it needs a new key, but no host knows the fleet's bans",
-                "if you trust it, name it as USER@HOST",
+                "if you trust it, name it as USER@HOST, before any option",
             )
         } else if agent.is_disk_full {
             ("the disk of its state directory is full", "free some space there")
@@ -489,6 +503,7 @@ impl Planner<'_> {
                 "omit --front; then run `deployinator setup --service NAME --domain DOMAIN --install`, with any `--directives FILE` that the site had",
             );
         }
+        self.note_unrecorded_sites();
         for (name, service) in &self.survey.record.services {
             let Some(site) = service.active_site() else { continue };
             let urls = site.options.urls();
@@ -506,6 +521,26 @@ impl Planner<'_> {
             }
         }
         Ok(())
+    }
+
+    /// In a fleet of an earlier release, only a site's front hosts know its options.
+    fn note_unrecorded_sites(&mut self) {
+        let mut notes = BTreeSet::new();
+        for files in self.plan.hosts().map(|it| &it.host.facts.files) {
+            for name in files.service_names() {
+                if !files.0.contains_key(&config::https_file(name.as_str()))
+                    || self.survey.record.site(&name).is_some()
+                {
+                    continue;
+                }
+                if !self.plan.hosts().any(|it| it.host.facts.caddy.site(&name).is_some()) {
+                    notes.insert(format!("the site of {name} is lost with its front host, including any password. It stays down until you set it up again"));
+                } else if self.plan.steps.is_empty() {
+                    notes.insert(format!("only its front hosts know the site of {name}. Record it on all hosts: `deployinator setup`"));
+                }
+            }
+        }
+        self.plan.notes.extend(notes);
     }
 
     fn finish(self, replaces_ca: bool) -> Result<Plan, Failure> {

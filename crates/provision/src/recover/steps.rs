@@ -175,6 +175,13 @@ fn prepare_hosts(
                 session.warn(&format!("{name} had no usable log, and starts without one"));
             }
         }
+        Step::StartCaddy(name) => {
+            session.run(
+                &host(name).ssh,
+                "start Caddy",
+                &[Request::ReloadCaddy { starts: true }],
+            )?;
+        }
         Step::MoveSite { front, .. } => {
             setup.spare_front = Some(front.clone());
             setup.https.install = true;

@@ -56,7 +56,7 @@ pub(super) struct Agent {
     pub(super) forming: forming::Record,
     /// The keys of its own certificate, and of this machine's copy.
     pub(super) keys: Vec<String>,
-    /// Its certificate has expired, or is unreadable.
+    /// Its certificate has expired, or it or its key is unreadable.
     pub(super) is_expired: bool,
     pub(super) is_disk_full: bool,
     // These are empty unless the agent accepts this machine's certificate.
@@ -177,7 +177,8 @@ impl Surveyed {
             identity: identity["state"].as_str().map(|id| id.replace('-', "")),
             forming: parse(report.get("forming")).unwrap_or_default(),
             keys: keys.iter().flatten().map(|key| key.id().to_string()).collect(),
-            is_expired: Expiry::of_pem(&pem).is_none_or(Expiry::has_passed),
+            is_expired: Expiry::of_pem(&pem).is_none_or(Expiry::has_passed)
+                || report.get("no-key").is_some(),
             is_disk_full: parse(report.get("free")).is_some_and(|kib: u64| kib < MIN_FREE_KIB),
             ..Agent::default()
         };

@@ -379,3 +379,17 @@ fn rebuild_ignores_leftover_settings_and_strangers() {
     survey.hosts[1].host.facts.ca = Some("other".into());
     assert!(matches!(plan(&survey, arguments).unwrap()[..], [Step::Rebuild { .. }]));
 }
+
+#[test]
+fn unrecorded_site_is_named_and_stopped_caddy_is_started() {
+    let mut survey = fleet(1);
+    survey.hosts[0].host.facts.files.0.insert(config::https_file("web"), String::new());
+    assert!(Plan::new(&survey, &Options::default()).unwrap().notes[0].contains("is lost"));
+
+    let caddy = &mut survey.hosts[0].host.facts.caddy;
+    let site =
+        r#"# deployinator-site {"service":"web","domains":[],"has_acme_root":false,"ports":[]}"#;
+    caddy.files.insert("web.caddy".into(), site.into());
+    caddy.caddyfile = Some(crate::caddy::OWN_CADDYFILE.into());
+    assert!(Plan::new(&survey, &Options::default()).unwrap().steps.contains(&StartCaddy(h(1))));
+}

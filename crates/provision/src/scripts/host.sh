@@ -69,6 +69,7 @@ inspect_state() {
     report forming "$(cat "$1/forming.json")"
     report free "$(($(stat -f -c '%f * %S / 1024' "$1" || echo -1)))"
     report certificate "$(hex < /etc/deployinator/tls/tls.crt)"
+    grep -q 'END .*PRIVATE KEY' /etc/deployinator/tls/tls.key || report no-key
     report book "$(hex < "$1/tls/keys.json")"
     report bans "$(deployinator --agent "$1/agent.sock" ban list --output json)"
 }

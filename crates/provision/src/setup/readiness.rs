@@ -16,7 +16,8 @@ pub(super) async fn check(
     let status = session.client.status(None).await?;
     let named: Vec<&HostPlan> =
         plan.hosts.iter().filter(|it| args.hosts.contains(&it.host.ssh)).collect();
-    let mut gaps: Vec<Failure> = plan.without_front.iter().map(without_front).collect();
+    let mut gaps: Vec<Failure> =
+        plan.without_front.iter().map(|name| without_front(plan, name)).collect();
     gaps.extend(findings.missing_files.iter().map(|text| Failure::new(Exit::Failed, text, None)));
     gaps.extend(named.iter().filter_map(|host| without_runc(host, &status, findings)));
     if status.fleet_level >= since::SECRETS && !named.is_empty() {
@@ -38,13 +39,15 @@ pub(super) async fn check(
     })
 }
 
-pub(super) fn without_front(service: &ServiceName) -> Failure {
-    let next = format!(
-        "set the site up again, with any `--directives FILE` that it had: \
-         `deployinator setup --service {service} --domain DOMAIN --install`; or if the fleet's \
-         record has the site, move it: `deployinator recover --front NAME`; or do without: \
-         `deployinator setup --service {service} --no-domain`"
-    );
+pub(super) fn without_front(plan: &Plan, service: &ServiceName) -> Failure {
+    let remedy = match plan.record.site(service) {
+        Some(_) => "move the site: `deployinator recover --front NAME`".to_owned(),
+        None => format!(
+            "set the site up again, and omit --directives only if it had none: `deployinator setup --service {service} --domain DOMAIN --install --directives FILE`"
+        ),
+    };
+    let next =
+        format!("{remedy}; or do without: `deployinator setup --service {service} --no-domain`");
     let text =
         format!("no host runs Caddy for {service}, so its site is down and its rollouts wait");
     Failure::new(Exit::Failed, text, Some(&next))
