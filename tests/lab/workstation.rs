@@ -46,8 +46,8 @@ END
 /// Adds the lab's SSH configuration and CA to commands from the documentation.
 const WRAPPER: &str = r#"deployinator() {
     case $* in
-        setup*--domain*) (cd && "$CLI" "$@" --ssh-config ssh_config $ACME) ;;
-        setup* | "hosts uninstall"*) (cd && "$CLI" "$@" --ssh-config ssh_config) ;;
+        setup*--domain*) "$CLI" "$@" --ssh-config ~/ssh_config ${ACME% *} ~/pebble.crt ;;
+        setup* | "hosts uninstall"*) "$CLI" "$@" --ssh-config ~/ssh_config ;;
         *) "$CLI" "$@" ;;
     esac
 }
