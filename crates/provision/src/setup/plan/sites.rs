@@ -35,6 +35,15 @@ impl Planner<'_> {
             let place = ["service", request.service.as_str(), "site", "domains"];
             self.edit_site(request, record).map_err(|failure| self.at_key(&place, failure))?;
         }
+
+        // Only the directives outlive a site's removal.
+        for (name, service) in
+            record.services.iter_mut().filter(|(_, it)| it.active_site().is_none())
+        {
+            service.site =
+                Some(new_site(name, service.site.as_ref())).filter(|it| it.directives.is_some());
+        }
+        record.services.retain(|_, service| !service.is_removed() || service.site.is_some());
         Ok(())
     }
 
