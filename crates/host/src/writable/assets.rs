@@ -58,7 +58,7 @@ pub(crate) struct Source {
     pub(crate) target: Option<PathBuf>,
 }
 
-/// What the host's assignment says about the service's releases.
+/// The used and the withheld releases, from the host's assignment.
 pub(crate) struct Usage {
     pub(crate) in_use: BTreeSet<ReleaseId>,
     pub(crate) withheld: BTreeSet<ReleaseId>,

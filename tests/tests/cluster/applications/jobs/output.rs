@@ -1,4 +1,4 @@
-//! What a job's output shows, and how much of it a host keeps.
+//! The masking and the disk bound of a job's output.
 
 use std::io::Read as _;
 
