@@ -130,6 +130,20 @@ pub struct ServiceDefinition {
     pub soak: Duration,
 }
 
+impl ServiceDefinition {
+    /// The value of `persistent`, unless it is empty.
+    #[must_use]
+    pub fn persistent(&self) -> Option<&String> {
+        self.keys.get("persistent").filter(|folders| *folders != "[]")
+    }
+
+    /// The value of `persistent`, if no `data` key says what these folders allow.
+    #[must_use]
+    pub fn undeclared_data(&self) -> Option<&String> {
+        self.persistent().filter(|_| !self.keys.contains_key("data"))
+    }
+}
+
 /// A `[job.NAME]` table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct JobDefinition {

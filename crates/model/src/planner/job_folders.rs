@@ -44,7 +44,7 @@ impl JobPlanner<'_> {
     /// Fails if the job must wait for the sake of its persistent folders.
     pub(super) fn check_folders(&self, view: &View<'_>, job: &JobName) -> Result<(), JobWait> {
         let defined = view.check_job(job)?.service(view.name);
-        if defined.and_then(|it| it.keys.get("persistent")).is_none_or(|folders| folders == "[]") {
+        if defined.and_then(|it| it.persistent()).is_none() {
             return Ok(());
         }
 

@@ -92,14 +92,30 @@ impl Change {
             PhaseKind::Joining => Some("the balancer may be unable to reach the other port"),
             _ => None,
         };
+        let is_second_copy =
+            !self.order.replaces() && matches!(phase, PhaseKind::Starting | PhaseKind::Probing);
         let (cause, reason) = match hint {
-            Some(hint) => (
-                Cause::Infrastructure,
-                format!("{reason}; {hint} (a policy with beside = false stops it first)"),
-            ),
+            Some(hint) => (Cause::Infrastructure, format!("{reason}; {hint} ({})", self.remedy())),
+            None if cause == Cause::Release && is_second_copy && self.may_lock_data() => {
+                let hint = "it was a second copy, and the old process may have locked its data";
+                (cause, format!("{reason}; {hint} ({})", self.remedy()))
+            }
             None => (cause, reason),
         };
         Outcome::Failed(Failure { phase, cause, reason, tail: "".into() })
+    }
+
+    fn may_lock_data(&self) -> bool {
+        self.goal.iter().flat_map(Release::services).any(|it| it.undeclared_data().is_some())
+    }
+
+    /// How to avoid a second copy.
+    fn remedy(&self) -> &'static str {
+        if self.may_lock_data() && self.kind_of(&self.phase) != PhaseKind::Joining {
+            "data = \"exclusive\" in deployinator.toml stops it first"
+        } else {
+            "a policy with beside = false stops it first"
+        }
     }
 }
 
@@ -109,7 +125,7 @@ impl Host {
     pub(crate) fn failed(&self, change: &Change, cause: Cause, reason: String) -> Outcome {
         if self.is_first_overlap() && self.is_other_ending() && cause == Cause::Release {
             let hint = "it failed when the old process ended, and may depend on something that the first copy owns";
-            let reason = format!("{reason}; {hint} (a policy with beside = false stops it first)");
+            let reason = format!("{reason}; {hint} ({})", change.remedy());
             return change.failed(Cause::Infrastructure, reason);
         }
         change.failed(cause, reason)
