@@ -132,3 +132,5 @@ pub const COMPRESSED_SNAPSHOTS: u32 = 6;
 pub const SHARED_DEFINITIONS: u32 = 6;
 /// A file can have over 32 jobs, and a schedule's step needs no range.
 pub const CRONTABS: u32 = 6;
+/// New hosts learn which folders were persistent in earlier releases.
+pub const FORMER_FOLDERS: u32 = 6;

@@ -77,6 +77,9 @@ pub struct Safeguards {
     pub job_links: BTreeMap<JobName, JobLinks>,
     /// The hosts from which an operator has revoked the secrets.
     pub revoked: BTreeSet<HostId>,
+    /// Every value that `persistent` has had in a completed release, as TOML.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub folder_lists: BTreeSet<String>,
 }
 
 /// A summary as a host saves it.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use crate::{
-    Fence, Release, ReleaseId, Revision, RolloutId,
+    Fence, Release, ReleaseId, Revision, RolloutId, ServiceName,
     fleet::{
         COMPLETED_KEPT, ChannelState, Quarantine, Retreat, Service, Submission, Summary,
         service::{Merge, stored_as},
@@ -40,6 +40,8 @@ pub(in crate::fleet) struct Releases {
     channels: BTreeMap<String, ChannelState>,
     /// Earlier rollouts belong to another application, so no rollback returns to them.
     owned_since: Option<RolloutId>,
+    /// Every value that `persistent` has had in a completed release, as TOML.
+    folder_lists: BTreeSet<String>,
 }
 
 stored_as!(Releases {
@@ -49,7 +51,8 @@ stored_as!(Releases {
     signatures: signatures,
     git_revs: git_revs,
     channels: channels,
-    owned_since: owned_since
+    owned_since: owned_since,
+    folder_lists: folder_lists
 });
 
 impl Service {
@@ -81,6 +84,11 @@ impl Releases {
         self.completed.push(release);
         let surplus = self.completed.len().saturating_sub(COMPLETED_KEPT);
         self.completed.drain(..surplus);
+    }
+
+    pub(in crate::fleet) fn record_folders(&mut self, service: &ServiceName) {
+        let lists = self.completed.iter().filter_map(|it| it.service(service)?.persistent());
+        self.folder_lists.extend(lists.cloned());
     }
 
     /// Starts the lineage of a new owner.
@@ -137,6 +145,7 @@ impl Releases {
             git_revs: _,
             channels,
             owned_since: _,
+            folder_lists,
         } = self;
         summary.completed =
             service.previous_in_use().into_iter().chain(completed.last()).cloned().collect();
@@ -146,6 +155,7 @@ impl Releases {
             }
         }
         summary.channels.clone_from(channels);
+        summary.safeguards.folder_lists.clone_from(folder_lists);
         for (release, record) in quarantine {
             summary
                 .safeguards
@@ -169,8 +179,10 @@ impl Releases {
             git_revs,
             channels,
             owned_since: _,
+            folder_lists,
         } = self;
         git_revs.clone_from(&summary.git_revs);
+        folder_lists.clone_from(&summary.safeguards.folder_lists);
         // A channel's old content must not be pushed again: it may have failed, or been rolled
         // back.
         channels.clone_from(&summary.channels);
@@ -197,6 +209,7 @@ impl Releases {
             git_revs,
             channels,
             owned_since: _,
+            folder_lists,
         } = self;
         // A service that was removed since its adoption still has its quarantines.
         if merge.is_newer || !merge.is_adopted {
@@ -221,6 +234,7 @@ impl Releases {
             retreats.remove(&release.id);
         }
         git_revs.extend(adopted.git_revs.clone());
+        folder_lists.extend(adopted.folder_lists.clone());
         if !merge.is_partial {
             channels.clone_from(&adopted.channels);
             channels.values_mut().for_each(|channel| channel.at = merge.revision);
@@ -236,10 +250,12 @@ impl Releases {
             git_revs,
             channels,
             owned_since: _,
+            folder_lists,
         } = self;
         completed.clear();
         signatures.clear();
         git_revs.clear();
         channels.clear();
+        folder_lists.clear();
     }
 }

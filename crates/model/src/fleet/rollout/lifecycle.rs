@@ -242,6 +242,9 @@ impl ServiceContext<'_> {
             self.revoke_outdated(&target);
             let secrets = target.secrets;
             self.service.releases.complete(target);
+            if self.level >= since::FORMER_FOLDERS {
+                self.service.releases.record_folders(self.name);
+            }
             self.record_changed_secrets(id, secrets);
             self.adopt_secrets(secrets);
             self.quarantine_predecessor(id);

@@ -73,6 +73,8 @@ pub struct StoredService {
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub owned_since: Option<RolloutId>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub folder_lists: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub unsettled: BTreeSet<ReleaseId>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub broken: BTreeSet<ReleaseId>,
