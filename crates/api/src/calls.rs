@@ -104,6 +104,10 @@ table! {
     ListRuns               Operator  Receiver       ReadOnly    false   5
     ReadRun                Operator  Receiver       ReadOnly    false   5
     StopRun                Operator  Receiver       Idempotent  false   30
+    ListData               Operator  Receiver       ReadOnly    false   120
+    SaveData               Operator  Receiver       Never       false   30
+    RestoreData            Operator  Receiver       Never       false   30
+    MoveData               Operator  Leader         Idempotent  false   5
     ListSecrets            Viewer    LeaderOrStale  ReadOnly    false   5
     StoreSecrets           Operator  Receiver       Idempotent  false   10
     ChangeSecrets          Operator  Leader         Never       false   10
@@ -204,6 +208,7 @@ macro_rules! operations {
             release_quarantine ReleaseQuarantineRequest ReleaseQuarantine,
             break_lock BreakLockRequest BreakLock,
             run_job RunJobRequest RunJob,
+            move_data MoveDataRequest MoveData,
             exclude_host HostRequest ExcludeHost,
             include_host HostRequest IncludeHost,
             drain_host HostRequest DrainHost,

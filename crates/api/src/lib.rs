@@ -37,7 +37,7 @@ pub mod warrant;
 
 pub use calls::Call;
 pub use client::{
-    AUTHENTICATION_HINT, Address, Attempt, Client, ClientError, DEFAULT_PORT, Events,
+    AUTHENTICATION_HINT, Address, Attempt, Client, ClientError, DEFAULT_PORT, DataStream, Events,
     InvalidAddress, Logs, RunOutput, Step, Timeouts, WaitNotice, Watch,
 };
 pub use condition::{Capacity, Condition};
@@ -70,6 +70,8 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// The maximum size of a request, and of a message between agents.
 pub const MESSAGE_LIMIT_BYTES: usize = 8 * 1024 * 1024;
+/// The size of the chunks of a data archive. Several fit into a stream's flow-control window.
+pub const DATA_CHUNK_BYTES: usize = 256 << 10;
 /// The maximum size of a response to a client. A status grows with hosts and services.
 pub const RESPONSE_LIMIT_BYTES: usize = 1 << 30;
 /// The flow-control window of a client's connection. Each stream's own window, at most 2 MiB,

@@ -71,11 +71,11 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let Self { mut service, on_refusal } = std::mem::replace(self, self.clone());
-        // The two streaming calls are exempt. `ClusterRecover` is read only after the caller's role
-        // was checked. The messages of `Run` have no lists, so they do not grow when
+        // The streaming calls are exempt. `ClusterRecover` is read only after the caller's role
+        // was checked. The messages of the others have no lists, so they do not grow when
         // decoded.
         let call = Call::from_path(request.uri().path())
-            .filter(|call| !matches!(call, Call::ClusterRecover | Call::Run));
+            .filter(|call| !matches!(call, Call::ClusterRecover | Call::Run | Call::RestoreData));
         Box::pin(async move {
             let Some(call) = call else { return service.call(request).await };
             let (head, body) = request.into_parts();

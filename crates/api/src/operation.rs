@@ -105,6 +105,7 @@ impl Operation {
                 (&it.service, format!("break the {lock} {}", it.service))
             }
             Self::RunJob(it) => (&it.service, format!("run the job {} of {}", it.job, it.service)),
+            Self::MoveData(it) => (&it.service, format!("move {} to {}", it.service, it.to)),
             Self::ExcludeHost(it) => {
                 (&it.service, format!("exclude {} from {}", it.host, it.service))
             }
@@ -171,6 +172,7 @@ impl TryFrom<Operation> for Mutation {
             Operation::Start(it) => service_mutation(&it.service, it.by, Request::Start),
             Operation::DrainServices(it) => drain_services(it),
             Operation::RemoveService(it) => remove_service(it),
+            Operation::MoveData(it) => move_data(it),
             Operation::Sign(it) => sign(it),
             Operation::GrantSecrets(it) => it.try_into(),
             Operation::SetPolicy(it) => {
@@ -299,6 +301,10 @@ fn choose(request: v1::ClusterChooseRequest) -> Result<Mutation, Invalid> {
     }
     let disk = request.host.map(|host| parse_id("host", &host)).transpose()?;
     Ok(Mutation::Choose { disk, by: parse_operator(request.by)? })
+}
+
+fn move_data(_: v1::MoveDataRequest) -> Result<Mutation, Invalid> {
+    Err(Invalid::new("to", "this agent cannot move data"))
 }
 
 fn drain_services(wire: v1::DrainServicesRequest) -> Result<Mutation, Invalid> {

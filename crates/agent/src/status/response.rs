@@ -153,6 +153,7 @@ fn service_status(
         service: name.to_string(),
         domains,
         policy: Some(service.policy.clone().into()),
+        data_host: None,
         active: service.active().map(with_gates),
         next: service.next().map(with_gates),
         completed: service.last_completed().cloned().map(Into::into),
@@ -326,6 +327,7 @@ fn host_status(
 
     v1::HostStatus {
         host: host.to_string(),
+        stands_by: false,
         address: record.map(|record| record.address.to_string()).unwrap_or_default(),
         zone: record.and_then(|record| record.zone.clone()),
         current: claim.map_or(&host_service.current, |claim| &claim.running).as_ref().map(to_wire),

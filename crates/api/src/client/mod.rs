@@ -3,6 +3,7 @@
 mod address;
 mod agents;
 mod calls;
+mod data;
 mod error;
 mod hedging;
 mod logs;
@@ -24,6 +25,7 @@ use tls::Credentials;
 use self::agents::Agents;
 pub use self::{
     address::{Address, DEFAULT_PORT, InvalidAddress},
+    data::DataStream,
     error::{AUTHENTICATION_HINT, Attempt, ClientError},
     logs::Logs,
     runs::RunOutput,

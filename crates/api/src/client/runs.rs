@@ -108,13 +108,13 @@ impl Client {
         self.agents.is_socket_only()
     }
 
-    fn suspendable(&self) -> Self {
+    pub(super) fn suspendable(&self) -> Self {
         Self { agents: Arc::new(self.agents.suspendable()), ..*self }
     }
 
     /// Returns after two failed calls in a row. A single failure may only mean that this process
     /// was suspended.
-    async fn until_unreachable(&self) {
+    pub(super) async fn until_unreachable(&self) {
         let mut failures = 0;
         while failures < 2 {
             tokio::time::sleep(CHECK_INTERVAL).await;

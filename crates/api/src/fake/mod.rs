@@ -298,6 +298,24 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         Err(unscripted())
     }
 
+    type SaveDataStream = Messages<v1::DataResponse>;
+    type RestoreDataStream = Messages<v1::DataResponse>;
+
+    async fn list_data(&self, _: Request<v1::ListDataRequest>) -> RpcResult<v1::ListDataResponse> {
+        Ok(Response::new(v1::ListDataResponse::default()))
+    }
+
+    async fn save_data(&self, _: Request<v1::SaveDataRequest>) -> RpcResult<Self::SaveDataStream> {
+        Err(unscripted())
+    }
+
+    async fn restore_data(
+        &self,
+        _: Request<Streaming<v1::RestoreDataRequest>>,
+    ) -> RpcResult<Self::RestoreDataStream> {
+        Err(unscripted())
+    }
+
     async fn restart(&self, request: Request<v1::RestartRequest>) -> RpcResult<v1::PushResponse> {
         self.script().operator_requests.push(OperatorRequest::Restart(request.into_inner()));
         self.push_response()

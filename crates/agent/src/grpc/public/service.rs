@@ -318,6 +318,24 @@ impl Deployinator for Dispatcher {
             .await
     }
 
+    async fn list_data(&self, _: Request<v1::ListDataRequest>) -> RpcResult<v1::ListDataResponse> {
+        Err(Status::unimplemented(""))
+    }
+
+    type SaveDataStream = Streamed<v1::DataResponse>;
+    type RestoreDataStream = Streamed<v1::DataResponse>;
+
+    async fn save_data(&self, _: Request<v1::SaveDataRequest>) -> RpcResult<Self::SaveDataStream> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn restore_data(
+        &self,
+        _: Request<Streaming<v1::RestoreDataRequest>>,
+    ) -> RpcResult<Self::RestoreDataStream> {
+        Err(Status::unimplemented(""))
+    }
+
     api::operations!(serve_operations);
 
     async fn list_secrets(
