@@ -27,6 +27,7 @@ pub mod jobs;
 pub mod limits;
 mod logs;
 mod operation;
+mod overlap;
 pub mod refusal;
 #[cfg(test)]
 mod released;

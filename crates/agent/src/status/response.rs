@@ -152,6 +152,9 @@ fn service_status(
     v1::ServiceStatus {
         service: name.to_string(),
         domains,
+        has_second_port: fleet
+            .hosts_declaring(name)
+            .any(|(_, it)| it.current.is_some() && it.overlap.port.is_some()),
         policy: Some(service.policy.clone().into()),
         data_host: None,
         active: service.active().map(with_gates),
