@@ -50,6 +50,8 @@ pub enum Remedy {
     GrantSecrets(HostId, ServiceName),
     /// Set secrets from a file that the operator has.
     ImportSecrets(ServiceName),
+    /// Restore a service's folders from a file that the operator has.
+    RestoreData(ServiceName),
     /// End a drain.
     Admit(HostId),
     /// Exclude a host from one service, or from all. If no host is given, the operator chooses one.
@@ -199,6 +201,7 @@ impl fmt::Display for Remedy {
             Self::ImportSecrets(service) => write!(f, "import the secrets of {service}"),
             Self::Choose(Some(host)) => write!(f, "choose the disk of {host}"),
             Self::Choose(None) => f.write_str("choose the log"),
+            Self::RestoreData(service) => write!(f, "restore the data of {service}"),
             Self::Thaw => f.write_str("thaw"),
             Self::Admit(host) => write!(f, "admit {host}"),
             Self::Exclude(host, None) => write!(f, "exclude {}", host_name(host)),

@@ -1,7 +1,7 @@
 //! The services, tasks and jobs that a release's `deployinator.toml` defines.
 //!
 //! The values of services and tasks are TOML text. The fleet stores and compares them, and only
-//! hosts interpret them.
+//! hosts interpret them, except for `data`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,6 +19,7 @@ pub const NEW_KEYS: &[NewKey] = &[
     NewKey::new("service.container", since::CONTAINER_AND_ASSETS),
     NewKey::new("service.assets", since::CONTAINER_AND_ASSETS),
     NewKey::new("job", since::JOBS),
+    NewKey::new("service.data", since::DATA_HOSTS),
 ];
 /// The most jobs that agents read below [`since::CRONTABS`].
 const OLD_MAX_JOBS: usize = 32;
@@ -131,6 +132,16 @@ pub struct ServiceDefinition {
 }
 
 impl ServiceDefinition {
+    #[must_use]
+    pub fn data_mode(&self) -> Option<DataMode> {
+        match self.keys.get("data")?.trim_matches('"') {
+            "exclusive" => Some(DataMode::Exclusive),
+            "one-host" => Some(DataMode::OneHost),
+            "per-host" => Some(DataMode::PerHost),
+            _ => None,
+        }
+    }
+
     /// The value of `persistent`, unless it is empty.
     #[must_use]
     pub fn persistent(&self) -> Option<&String> {
@@ -142,6 +153,18 @@ impl ServiceDefinition {
     pub fn undeclared_data(&self) -> Option<&String> {
         self.persistent().filter(|_| !self.keys.contains_key("data"))
     }
+}
+
+/// The value of `data`, which says where a service with persistent folders may run (P27).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DataMode {
+    /// One process at a time, on one host.
+    Exclusive,
+    /// Any number of processes, on one host.
+    OneHost,
+    /// Each host has its own folders.
+    PerHost,
 }
 
 /// A `[job.NAME]` table.
@@ -204,6 +227,23 @@ impl Release {
         self.services()
             .find(|service| service.name == *name)
             .or_else(|| self.definition.as_ref()?.fallback.as_ref())
+    }
+
+    #[must_use]
+    pub fn data_mode(&self, name: &ServiceName) -> Option<DataMode> {
+        self.service(name)?.data_mode()
+    }
+
+    /// Whether the service must never run twice.
+    #[must_use]
+    pub fn is_exclusive(&self, name: &ServiceName) -> bool {
+        self.data_mode(name) == Some(DataMode::Exclusive)
+    }
+
+    /// Whether the service may run only on the host that has its data.
+    #[must_use]
+    pub fn needs_data_host(&self, name: &ServiceName) -> bool {
+        matches!(self.data_mode(name), Some(DataMode::Exclusive | DataMode::OneHost))
     }
 
     /// The soak that this release requires for a service.

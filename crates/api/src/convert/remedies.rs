@@ -41,6 +41,9 @@ fn command(remedy: &Remedy) -> String {
         }
         Remedy::Choose(Some(host)) => (format!("cluster choose --host {host}"), true),
         Remedy::Choose(None) => ("cluster choose --log".to_owned(), true),
+        Remedy::RestoreData(service) => {
+            (format!("data restore {service} --from FILE --host HOST"), false)
+        }
         Remedy::Thaw => ("thaw".to_owned(), false),
         Remedy::Abort(service) => (format!("abort --service {service}"), false),
         Remedy::Resume(service) => (format!("resume --service {service}"), false),
@@ -114,7 +117,10 @@ pub(super) fn remedies(advice: &Advice, service: &ServiceName) -> Vec<v1::Remedy
 fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remedy> {
     type CallFields<'a> = (Call, Option<&'a HostId>, Option<&'a ReleaseId>, Option<Verdict>);
     let (call, host, release, verdict): CallFields<'_> = match remedy {
-        Remedy::ListLocks(_) | Remedy::PushFix(_) | Remedy::ImportSecrets(_) => return None,
+        Remedy::ListLocks(_)
+        | Remedy::PushFix(_)
+        | Remedy::ImportSecrets(_)
+        | Remedy::RestoreData(_) => return None,
         Remedy::GrantSecrets(host, _) => (Call::GrantSecrets, Some(host), None, None),
         Remedy::Contract(_) => (Call::Contract, None, None, None),
         Remedy::Stop(_) => (Call::Stop, None, None, None),

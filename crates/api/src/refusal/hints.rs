@@ -106,6 +106,20 @@ fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
         Rejection::Blocked(Obstacle::MayBeBroken { .. }) => {
             format!("push a fix, or see how to go back: `deployinator status {service_name}`")
         }
+        Rejection::DataOnSeveralHosts { service, .. } => format!(
+            "either keep only the host that has the data, and run this for each other host, whose folders stay on its disk: \
+             `deployinator remove {service} --host HOST`. Or give each host its own folders: set data = \"per-host\" in deployinator.toml"
+        ),
+        Rejection::DataMigratesPerHost { .. } => {
+            "remove migrate = \"host\" from the policy: after a move, it would migrate the same data again".to_owned()
+        }
+        Rejection::NoDataHost { .. } => {
+            "first push a release with data = \"exclusive\" or \"one-host\" in deployinator.toml".to_owned()
+        }
+        Rejection::DataInUse { service, host } => format!(
+            "move the current data: `deployinator data move {service} --to HOST`. If {host} is permanently gone, \
+             first remove it: `deployinator hosts remove {host} --reason WHY`"
+        ),
         Rejection::NoDiskAhead { .. } => {
             "see which hosts await a choice: `deployinator status`".to_owned()
         }

@@ -79,7 +79,9 @@ pub use self::{
         retention::{EVENTS_KEPT, FLAPS_KEPT},
     },
     gates::{Approval, Freeze, Gating, Rights},
-    hosts::{Availability, Declaration, Host, HostService, enrolment::Enrolment},
+    hosts::{
+        Availability, Declaration, Host, HostService, data_host::DataHost, enrolment::Enrolment,
+    },
     jobs::{
         AssignedJobs, Job, JobEnd, JobReport, JobResult, JobRun, JobStep, JobTrigger, JobWait,
         moves::JobLinks,
@@ -181,6 +183,7 @@ impl Fleet {
         let reply = if self.level >= since::REFUSAL_CODES { reply } else { reply.without_codes() };
         self.review_queues(&mut writer);
         self.propagate_joint_failures(&mut writer);
+        self.review_data_hosts(&mut writer);
         self.record_milestones(&writer);
         self.append_events(writer);
         self.proposals.cache_reply(command, revision, &reply);

@@ -134,3 +134,5 @@ pub const SHARED_DEFINITIONS: u32 = 6;
 pub const CRONTABS: u32 = 6;
 /// New hosts learn which folders were persistent in earlier releases.
 pub const FORMER_FOLDERS: u32 = 6;
+/// The key `data`: a service runs only on the host that has its data.
+pub const DATA_HOSTS: u32 = 6;

@@ -284,6 +284,14 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
             format!("{service} belongs to the application {owner}, not to {application}")
         }
         Rejection::StillDeclared { service, host } => format!("{host} still declares {service}"),
+        Rejection::DataOnSeveralHosts { service, .. } => {
+            format!("{service} is on several hosts: keep one, or set data = \"per-host\"")
+        }
+        Rejection::DataMigratesPerHost { service } => {
+            format!("{service} keeps its data on one host, so it cannot migrate per host")
+        }
+        Rejection::NoDataHost { service } => format!("{service} has no data host"),
+        Rejection::DataInUse { service, host } => format!("{host} uses the data of {service}"),
         Rejection::NoDiskAhead { .. } => "no such disk is ahead of the log".into(),
         Rejection::RemovalBeforeContract { service } => {
             format!("the contract of {service} has not run")
@@ -337,6 +345,7 @@ fn obstacle_text(obstacle: &Obstacle) -> String {
         Obstacle::DiskAhead { service, host } => {
             format!("{host} has a newer state of {service} than the log")
         }
+        Obstacle::DataHostLost { host, .. } => format!("the data host {host} is lost"),
         Obstacle::MayBeBroken { release } => format!("a migration may have broken {release}"),
         Obstacle::Probation { service, .. } => format!("{service} has not passed its probation"),
         Obstacle::OtherService { service } => format!("{service} goes first"),

@@ -71,13 +71,11 @@ impl<'a> View<'a> {
         self.find_service(&rollout.service).map_or(self.service, |(_, service)| service)
     }
 
-    /// The service's hosts that are neither excluded nor drained.
+    /// The service's hosts that rollouts cover.
     pub(super) fn included_hosts(
         &self,
         name: &ServiceName,
     ) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
-        self.members(name).filter(|(_, host_service)| {
-            host_service.excluded.is_none() && host_service.parked.is_none()
-        })
+        self.members(name).filter(|(_, host_service)| host_service.is_included())
     }
 }

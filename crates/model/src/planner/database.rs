@@ -130,8 +130,9 @@ impl ServicePlanner<'_> {
         if self.check_backs_up(host, release).is_ok() {
             return host.clone();
         }
-        let mut eligible =
-            self.members().filter(|(_, it)| it.declaration.backs_up && it.excluded.is_none());
+        let mut eligible = self
+            .members()
+            .filter(|(_, it)| it.declaration.backs_up && it.excluded.is_none() && !it.stands_by);
         eligible.find(|(other, _)| !self.is_silent(other)).map_or(host, |(other, _)| other).clone()
     }
 
@@ -204,7 +205,9 @@ impl ServicePlanner<'_> {
         if !self.is_unblocked(None, self.view.check_task(Task::Contract, release)) {
             return;
         }
-        let included = self.members().filter(|(_, host_service)| host_service.excluded.is_none());
+        let included = self
+            .members()
+            .filter(|(_, it)| it.excluded.is_none() && it.may_run_tasks(self.service));
         let best = included.min_by_key(|(host, host_service)| {
             let is_unavailable = self.changes_system(host)
                 || self.is_silent(host)

@@ -294,6 +294,7 @@ impl HoldReason {
             | Self::Blocked {
                 obstacle:
                     Obstacle::OldRelease { host, .. }
+                    | Obstacle::DataHostLost { host, .. }
                     | Obstacle::JobRunning { host, .. }
                     | Obstacle::JobHostSilent { host, .. }
                     | Obstacle::JobsUnreported { host, .. },

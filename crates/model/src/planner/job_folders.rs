@@ -52,8 +52,7 @@ impl JobPlanner<'_> {
         for (host, host_service) in self.fleet.hosts_declaring(view.name) {
             if last.is_some_and(|last| last.host != *host)
                 || host_service.declaration.declines_jobs
-                || host_service.excluded.is_some()
-                || host_service.parked.is_some()
+                || !host_service.is_included()
             {
                 continue;
             }

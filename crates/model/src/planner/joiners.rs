@@ -43,9 +43,7 @@ impl ServicePlanner<'_> {
         let adopting_rollout =
             active.filter(|rollout| is_progressing || rollout.has_no_hosts() || lacks_fallback);
         for (host, host_service) in self.members() {
-            let free = host_service.change.is_none()
-                && host_service.excluded.is_none()
-                && host_service.parked.is_none();
+            let free = host_service.change.is_none() && host_service.is_included();
             let cannot_wait = is_held && !is_down && self.waits_without_release(host, host_service);
             if !free || self.is_silent(host) || (self.is_in_rollout(host) && !cannot_wait) {
                 continue;

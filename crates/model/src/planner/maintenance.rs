@@ -1,11 +1,11 @@
-//! Plans host drains and service stops.
+//! Plans host drains, service stops, and the stops of hosts that stand by.
 
 use std::collections::BTreeSet;
 
 use super::{HoldReason, ServicePlanner};
 use crate::{
     HostId,
-    fleet::{Fleet, HostService, Mutation, Step, since},
+    fleet::{Fleet, HostService, Mutation, Obstacle, Step, since},
 };
 
 /// Plans the drains that cover several services of a host. Each host gets all the slots that it
@@ -53,6 +53,23 @@ impl ServicePlanner<'_> {
             } else if self.may_leave(host, host_service) && self.reserve_capacity(None, host, slots)
             {
                 self.steps.push(Step::Park { host: host.clone() });
+            }
+        }
+    }
+
+    /// P27: stops the service on hosts without its data, and records a hold if the data is lost.
+    pub(super) fn plan_standby_hosts(&mut self) {
+        let Some(data_host) = self.service.data_host() else { return };
+        let is_gone = self.members().all(|(_, it)| it.stands_by);
+        if is_gone || (self.is_silent(data_host) && !self.changes_system(data_host)) {
+            let obstacle = Obstacle::DataHostLost { host: data_host.clone(), is_gone };
+            self.hold(None, HoldReason::Blocked { obstacle });
+        }
+
+        for (host, host_service) in self.members() {
+            let must_stop = host_service.stands_by && host_service.awaits_stop();
+            if must_stop && self.steps.is_empty() && self.may_leave(host, host_service) {
+                self.steps.push(Step::Converge { host: host.clone() });
             }
         }
     }

@@ -222,6 +222,7 @@ impl<'a> ServicePlanner<'a> {
             return;
         }
 
+        self.plan_standby_hosts();
         self.plan_joiners();
         self.plan_contract();
         self.plan_probation();

@@ -95,6 +95,7 @@ impl ServicePlanner<'_> {
             | Obstacle::MayBeBroken { .. }
             | Obstacle::ContractDue { .. }
             | Obstacle::NoBackupHost { .. } => true,
+            Obstacle::DataHostLost { host, is_gone } => *is_gone || self.is_missing(host),
             Obstacle::Probation { has_failed, .. } => *has_failed,
             Obstacle::OtherService { .. }
             | Obstacle::JobRunning { .. }

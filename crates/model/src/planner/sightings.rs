@@ -201,6 +201,7 @@ impl Sightings {
                 .and_then(|target| host_service.staging_errors.get(&target.id));
             error.is_some_and(|why| crate::signature::shortfall(why).is_some())
                 && host_service.excluded.is_none()
+                && !host_service.stands_by
                 && !self.is_silent(host, now)
         })
     }

@@ -152,7 +152,7 @@ impl ServicePlanner<'_> {
     /// configuration error, and gets a hold.
     fn configurations_agree(&mut self, rollout: &Rollout) -> bool {
         // Excluded hosts are not in the rollout, so their configuration is ignored.
-        let included = self.members().filter(|(_, host_service)| host_service.excluded.is_none());
+        let included = self.members().filter(|(_, it)| it.excluded.is_none() && !it.stands_by);
         let declarations: Vec<_> =
             included.map(|(host, host_service)| (host, &host_service.declaration)).collect();
         if declarations.windows(2).all(|pair| pair[0].1 == pair[1].1) {

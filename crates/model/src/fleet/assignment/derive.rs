@@ -64,6 +64,7 @@ fn queued_upload(service: &Service) -> Option<&Release> {
 fn has_outage(host_service: &HostService) -> bool {
     let phase = host_service.change.as_ref().map(|change| change.phase);
     host_service.availability == Availability::Out
+        && !host_service.stands_by
         && matches!(phase, None | Some(PhaseKind::Granted | PhaseKind::Stuck))
 }
 
@@ -326,6 +327,7 @@ impl Fleet {
         let soak = host_service.change.as_ref().map(|change| change.pace.soak).unwrap_or_default();
         policy.soak =
             soak.length(policy.soak, next.map(|release| release.soak(name)).unwrap_or_default());
+        policy.beside &= !next.is_some_and(|release| release.is_exclusive(name));
         if stops_unwanted_release(service, host_service) {
             policy.settle = policy.settle.min(MAX_ROLLBACK_SETTLE);
         }
@@ -340,7 +342,7 @@ impl Fleet {
             held_by_system: host_service.is_held_by_system(),
             change,
             current: host_service.current.clone(),
-            parked: host_service.is_drained_or_stopped(service),
+            parked: host_service.is_drained_or_stopped(service) || host_service.stands_by,
             parked_by: host_service.parked.clone(),
             excluded_by: host_service.excluded.clone(),
             availability: host_service.availability,

@@ -157,6 +157,7 @@ impl ServiceContext<'_> {
         if adopted_position < Some(holdings.checkpoint.position()) {
             self.adopt_checkpoint(&holdings.checkpoint, &by);
         }
+        self.mark_standby_hosts();
         self.service.secrets.add_versions(&holdings.checkpoint.versions);
         self.adopt_proofs(holdings);
         self.adopt_migrations(host, holdings);
@@ -243,7 +244,7 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn review_adoption(&mut self) {
         let Some(adoption) = self.service.adoption.clone() else { return };
         let summary = &adoption.checkpoint.summary;
-        let serving = self.members().filter(|(_, host_service)| host_service.parked.is_none());
+        let serving = self.members().filter(|(_, it)| it.parked.is_none() && !it.stands_by);
         let running: BTreeSet<Release> =
             serving.filter_map(|(_, host_service)| host_service.current.clone()).collect();
         let service = &mut *self.service;

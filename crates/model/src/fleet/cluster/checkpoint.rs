@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Incarnation, JobName, Policy, Release, ReleaseId, Revision, ServiceName,
     fleet::{
-        Assignment, ChannelState, Edits, Fleet, Floor, Freeze, JobLinks, Milestone, Service, since,
+        Assignment, ChannelState, DataHost, Edits, Fleet, Floor, Freeze, JobLinks, Milestone,
+        Service, since,
     },
     host::{Ledger, Phase},
     policy::MigratePer,
@@ -80,6 +81,8 @@ pub struct Safeguards {
     /// Every value that `persistent` has had in a completed release, as TOML.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub folder_lists: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_host: Option<DataHost>,
 }
 
 /// A summary as a host saves it.
@@ -226,7 +229,7 @@ impl Holdings {
         }
     }
 
-    /// Whether the service has had neither a grant nor secrets on this host.
+    /// Whether the service has had neither a grant nor secrets on this host, and has no data host.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.running.is_none()
@@ -234,5 +237,6 @@ impl Holdings {
             && self.migrations.is_empty()
             && !self.is_parked
             && self.batches.is_empty()
+            && self.checkpoint.summary.safeguards.data_host.is_none()
     }
 }

@@ -105,6 +105,8 @@ impl Summary {
             database_since,
             job_links,
             revoked,
+            folder_lists: _,
+            data_host,
         } = safeguards;
         let logged = &log.safeguards;
 
@@ -126,6 +128,7 @@ impl Summary {
             ("database", has_other_database),
             ("quarantines", quarantine.keys().any(|id| !logged.quarantine.contains_key(id))),
             ("jobs", *job_links != logged.job_links),
+            ("data host", *data_host > logged.data_host),
             ("secrets", has_other_secrets),
             ("policy", *policy != log.policy),
             ("stop", *is_stopped != log.is_stopped),
@@ -183,7 +186,9 @@ impl Fleet {
         // A restore overrules only earlier clusters. This one keeps its nonce in every incarnation.
         let is_of_other_cluster =
             is_enrolment || checkpoint.summary.incarnation.nonce() != self.incarnation.nonce();
-        let is_overruled = self.prefers_log && is_of_other_cluster;
+        // A restore of the log does not bring moved data back.
+        let has_moved = checkpoint.summary.safeguards.data_host > self.services[name].data_host;
+        let is_overruled = self.prefers_log && is_of_other_cluster && !has_moved;
         // A host that has run nothing may still know that the log's release must not start.
         let service = &self.services[name];
         let is_relevant = !holdings.is_empty() || service.last_completed().is_some();
@@ -346,6 +351,12 @@ impl ServiceContext<'_> {
             // A forged milestone must not make all future disks count as known.
             if claim.milestone() < Some(self.writer.fence()) {
                 self.service.trail.adopt(&claim.checkpoint.summary);
+            }
+
+            // P27: even the choice of the log must not start the service on an old copy of its data.
+            let data_host = &claim.checkpoint.summary.safeguards.data_host;
+            if chosen.is_none() && *data_host > self.service.data_host {
+                self.service.data_host.clone_from(data_host);
             }
 
             let host_service = self.host_mut(&host)?;

@@ -121,6 +121,9 @@ impl Mutation {
             } if !crate::is_default(&policy.after_canary) => {
                 Some(("policies with after_canary", since::FAST_ROLLOUTS))
             }
+            Self::Request { request: Request::MoveData { .. }, .. } => {
+                Some(("moves of data", since::DATA_HOSTS))
+            }
             Self::Request { request: Request::SetFirstPolicy { .. }, .. } => {
                 Some(("first policies", since::FIRST_POLICIES))
             }

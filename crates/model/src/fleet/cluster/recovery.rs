@@ -84,6 +84,7 @@ impl Fleet {
             // An unknown host needs no removal.
             let _ = self.depart(host, &Evidence::Removed(from.by.clone()), &mut writer);
         }
+        self.review_data_hosts(&mut writer);
         self.append_events(writer);
         self.predecessors.push(from);
         let surplus = self.predecessors.len().saturating_sub(PREDECESSORS_KEPT);

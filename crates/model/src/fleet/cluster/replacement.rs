@@ -106,6 +106,7 @@ impl ServiceContext<'_> {
             self.start_over();
         }
         self.service.merge(adopted, Merge { is_adopted, is_newer, is_partial, revision });
+        self.mark_standby_hosts();
         if is_adopted {
             self.merge_shared(adopted, is_newer);
         }

@@ -258,6 +258,16 @@ pub enum Rejection {
     SecretsOutdated { service: ServiceName },
     #[error("no disk{} is ahead of the log", host.as_ref().map(|host| format!(" of {host}")).unwrap_or_default())]
     NoDiskAhead { host: Option<HostId> },
+    #[error("this release keeps the data of {service} on one host, but {service} is on {}", crate::secrets::list(hosts.iter().map(HostId::as_str)))]
+    DataOnSeveralHosts { service: ServiceName, hosts: Vec<HostId> },
+    #[error(
+        "this release keeps the data of {service} on one host, but the policy migrates each host"
+    )]
+    DataMigratesPerHost { service: ServiceName },
+    #[error("{service} has no data host: each of its hosts has its own folders")]
+    NoDataHost { service: ServiceName },
+    #[error("{host} has the data of {service}, and may have changed it since the copy was made")]
+    DataInUse { service: ServiceName, host: HostId },
 }
 
 impl Rejection {

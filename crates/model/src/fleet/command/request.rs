@@ -1,9 +1,11 @@
 //! Requests from operators and CI, and their dispatch.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fence, HostId, JobName, Policy, Release, ReleaseId, Revision, RolloutId,
+    Fence, HostId, JobName, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
     fleet::{
         ChannelReading, Operator, Provenance, PushOptions, Refusal, RemovalRequest, Reply, Revert,
         SecretsChange, SecretsGrant, Verdict, context::ServiceContext, rollout::push::Push,
@@ -149,6 +151,15 @@ pub enum Request {
         job: JobName,
         host: Option<HostId>,
     },
+    /// Make `to` the data host, now that it has a copy of the data.
+    MoveData {
+        /// The services that share a folder with this one, and so move with it.
+        services: BTreeSet<ServiceName>,
+        to: HostId,
+        /// For each service, the fence of the drain or stop during which the copy was made. There is
+        /// none if the old data host had no slot and ran nothing, or is gone.
+        stopped_under: BTreeMap<ServiceName, Fence>,
+    },
 }
 
 impl Request {
@@ -262,6 +273,9 @@ impl ServiceContext<'_> {
             Request::GrantSecrets(grant) => self.grant_secrets(grant, by),
             Request::Remove(removal) => self.remove(removal, by),
             Request::RunJob { job, host } => self.run_job(job, host.as_ref(), by),
+            Request::MoveData { services, to, stopped_under } => {
+                self.atomically(|context| context.move_data(services, to, stopped_under, by))
+            }
             Request::Stop => self.stop(by),
             Request::Start => self.request_start(by),
             Request::Sign { release, signature } => self.sign(release, signature, by, proposer),

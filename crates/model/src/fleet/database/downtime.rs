@@ -234,7 +234,7 @@ impl ServiceContext<'_> {
         self.for_partners(|partner| {
             if let Some(rollout) = partner.rollout_to(&release.id)
                 && rollout.downtime.requested
-                && (rollout.downtime.forced || partner.service.policy.downtime)
+                && (rollout.downtime.forced || partner.service.stops_to_migrate(partner.name))
             {
                 partner.record_downtime(rollout.id, irreversible);
             }

@@ -58,7 +58,7 @@ impl ServiceContext<'_> {
         };
         let mut running = view
             .database_services()
-            .filter(|(name, it)| !stopping.contains(name) && !it.policy.downtime);
+            .filter(|(name, it)| !stopping.contains(name) && !it.stops_to_migrate(name));
         match running.try_for_each(|entry| view.check_hosts(entry, is_old)) {
             Err(Obstacle::OldRelease { host, service, release: running }) => {
                 Err(Refusal::NotTolerated { tolerates, host, service, running })

@@ -65,6 +65,8 @@ pub enum Obstacle {
     DiskAhead { service: ServiceName, host: HostId },
     #[error("bin/contract would rule out a rollback, and {service} has not passed its probation")]
     Probation { service: ServiceName, has_failed: bool },
+    #[error("the data is on {host}, which {}", if *is_gone { "has left the service or was reinstalled" } else { "is unreachable" })]
+    DataHostLost { host: HostId, is_gone: bool },
 }
 
 impl Obstacle {
@@ -78,6 +80,7 @@ impl Obstacle {
             Self::ContractPending { .. } | Self::ContractDue { .. } => "contract_pending",
             Self::MayBeBroken { .. } => "database_migrated",
             Self::DiskAhead { .. } => "disk_ahead",
+            Self::DataHostLost { .. } => "data_host_lost",
             Self::Probation { .. } => "probation",
             Self::NoBackupHost { .. } => "no_backup_host",
             Self::OtherService { .. } => "other_service",
@@ -304,7 +307,7 @@ impl<'a> View<'a> {
         // `--downtime` still applies.
         let is_forced =
             self.level >= since::YIELDING_PUSHES && stopping.is_some_and(|it| it.downtime.forced);
-        if has_downtime && (service.policy.downtime || is_forced) {
+        if has_downtime && (service.stops_to_migrate(name) || is_forced) {
             self.check_hosts(entry, |_, _| true)?;
         }
         self.check_service(entry, release.tolerates())

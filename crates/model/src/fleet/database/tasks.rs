@@ -68,6 +68,11 @@ impl ServiceContext<'_> {
         release: &Release,
         backed_up: bool,
     ) -> Result<bool, Refusal> {
+        if !self.host(host)?.may_run_tasks(self.service) {
+            let state = "standing by or drained".into();
+            return Err(Refusal::HostNotFree { host: host.clone(), state });
+        }
+
         let view = self.view();
         let backs_up = self.host(host)?.declaration.backs_up;
         view.check_task(task, release)?;

@@ -2,6 +2,7 @@
 //! availability.
 
 mod availability;
+pub(super) mod data_host;
 mod departure;
 pub(super) mod enrolment;
 mod exclusion;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Release, ReleaseId, Revision, ServiceName,
-    fleet::{Change, Disk, Evidence, Failure, Operator, Overlap, PhaseKind},
+    fleet::{Change, Disk, Evidence, Failure, Operator, Overlap, PhaseKind, Service},
     secrets::StoredSecrets,
     system::SystemAssignment,
 };
@@ -124,6 +125,9 @@ pub struct HostService {
     pub secrets: StoredSecrets,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub disk: Option<Disk>,
+    /// P27: the service has a data host, and this is not it.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub stands_by: bool,
 }
 
 impl HostService {
@@ -159,6 +163,7 @@ impl HostService {
             system: None,
             secrets: StoredSecrets::default(),
             disk: None,
+            stands_by: false,
         }
     }
 
@@ -176,7 +181,19 @@ impl HostService {
     /// Whether P1 counts this host.
     #[must_use]
     pub fn counts_toward_capacity(&self) -> bool {
-        self.counted && self.excluded.is_none()
+        self.counted && self.excluded.is_none() && !self.stands_by
+    }
+
+    /// Whether rollouts cover the host: it is not excluded, drained or standing by.
+    #[must_use]
+    pub fn is_included(&self) -> bool {
+        self.excluded.is_none() && self.parked.is_none() && !self.stands_by
+    }
+
+    /// Whether the host may run a migration or a contract. A drained data host may not, because its
+    /// folders may be being copied.
+    pub(crate) fn may_run_tasks(&self, service: &Service) -> bool {
+        !self.stands_by && (self.parked.is_none() || service.data_host().is_none())
     }
 
     /// Whether P1 treats the host as unavailable: it is not in service, or holds a slot.

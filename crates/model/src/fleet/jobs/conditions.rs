@@ -148,8 +148,7 @@ impl<'a> View<'a> {
     fn can_run_jobs(&self, host: &HostId, host_service: &HostService, release: &Release) -> bool {
         !host_service.declaration.declines_jobs
             && !host_service.is_out()
-            && host_service.excluded.is_none()
-            && host_service.parked.is_none()
+            && host_service.is_included()
             && self.service.is_staged(host, host_service, release)
     }
 

@@ -75,7 +75,7 @@ impl Service {
         }
     }
 
-    fn open_targets(&self) -> impl Iterator<Item = &Release> {
+    pub(in crate::fleet) fn open_targets(&self) -> impl Iterator<Item = &Release> {
         self.active().into_iter().chain(self.next()).filter_map(|rollout| rollout.target.as_ref())
     }
 }

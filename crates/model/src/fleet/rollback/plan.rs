@@ -424,7 +424,9 @@ impl<'a> RevertInput<'a> {
                 service.check_floor(target)?;
                 service.check_not_ahead(target)?;
                 if service.will_migrate(target)
-                    && (service.policy.downtime || !service.database().partners.is_empty())
+                    && (service.policy.downtime
+                        || service.data_host().is_some()
+                        || !service.database().partners.is_empty())
                 {
                     return Err(
                         Rejection::RollbackNeedsDowntime { release: target.id.clone() }.into()

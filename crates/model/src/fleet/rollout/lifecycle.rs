@@ -30,6 +30,7 @@ impl ServiceContext<'_> {
         self.interrupt_probation();
         self.service.adoption = None;
         self.service.presence.forget_former_owner();
+        self.choose_data_host(target.as_ref());
         let target =
             target.map(|release| Release { secrets: self.secrets_for(&release, kind), ..release });
         let rollout = Rollout {

@@ -11,15 +11,13 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// Computes the initial part of each present host that is neither excluded nor drained.
+    /// Computes the initial part of each present host that rollouts cover.
     pub(in crate::fleet) fn initial_parts(
         &self,
         target: Option<&Release>,
         kind: RolloutKind,
     ) -> BTreeMap<HostId, Part> {
-        let members = self.members().filter(|(_, host_service)| {
-            host_service.excluded.is_none() && host_service.parked.is_none()
-        });
+        let members = self.members().filter(|(_, host_service)| host_service.is_included());
         let is_undo = matches!(kind, RolloutKind::RollbackOf { .. });
         let was_stopped =
             |cause| self.service.rollouts().get(&cause).is_some_and(|it| it.downtime.stopped);
@@ -82,9 +80,7 @@ impl ServiceContext<'_> {
     /// Returns a changing host to pending, or drops it if it has since been excluded or drained.
     pub(in crate::fleet) fn requeue_host(&mut self, rollout: RolloutId, host: &HostId) {
         if self.part(rollout, host) == Some(PartState::Changing) {
-            let is_dropped = self.host(host).is_ok_and(|host_service| {
-                host_service.excluded.is_some() || host_service.parked.is_some()
-            });
+            let is_dropped = self.host(host).is_ok_and(|host_service| !host_service.is_included());
             self.set_part(
                 rollout,
                 host,
@@ -104,10 +100,7 @@ impl ServiceContext<'_> {
     /// P7: a host that joined late takes part once the canary wave has soaked.
     pub(in crate::fleet) fn adopt(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
         let host_service = self.host(host)?;
-        if host_service.excluded.is_some()
-            || host_service.parked.is_some()
-            || host_service.change.is_some()
-        {
+        if !host_service.is_included() || host_service.change.is_some() {
             return Err(Refusal::HostNotFree {
                 host: host.clone(),
                 state: "excluded, drained or changing".into(),

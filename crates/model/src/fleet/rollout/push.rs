@@ -101,6 +101,7 @@ impl ServiceContext<'_> {
             });
         }
         self.check_settled(release)?;
+        self.check_data_mode(release)?;
         self.check_not_quarantined(&release.id)
     }
 
@@ -126,6 +127,7 @@ impl ServiceContext<'_> {
         if let Some(policy) = policy {
             self.set_policy(policy, by)?;
         }
+        self.check_migrates_once(release)?;
         let needs_one_migration = release.generation() > 0
             || (release.migrates && (options.downtime || !options.also.is_empty()));
         if needs_one_migration
@@ -207,10 +209,12 @@ impl ServiceContext<'_> {
             && self.service.migrates_per(release) == MigratePer::Fleet;
         // A partner's policy counts too, or the first of two separate pushes would migrate while
         // that partner serves.
-        let by_policy =
-            view.database_services().any(|(_, it)| it.policy.downtime && !it.is_removed());
+        let by_policy = view
+            .database_services()
+            .any(|(name, it)| it.stops_to_migrate(name) && !it.is_removed());
+        let is_exclusive = names.iter().any(|name| release.is_exclusive(name));
         let downtime = Downtime {
-            requested: forced || (by_policy && will_migrate),
+            requested: forced || ((by_policy || is_exclusive) && will_migrate),
             forced,
             ..Downtime::default()
         };

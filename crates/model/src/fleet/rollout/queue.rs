@@ -31,6 +31,7 @@ impl ServiceContext<'_> {
                     && !host_service.needs_repair(false)
                     && !has_failed)
                     || host_service.excluded.is_some()
+                    || host_service.stands_by
             });
             let mut completed = self.service.rollouts().values().rev();
             let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;

@@ -12,8 +12,8 @@ pub(super) use self::{stored::stored_as, survival::Merge};
 use crate::{
     HostId, Policy, Release, Revision, RolloutId,
     fleet::{
-        Adoption, EventKind, HostService, MigrationState, Operator, Refusal, Reply, Rollout,
-        RolloutKind, RolloutPhase, Secrets, Trail, context::ServiceContext,
+        Adoption, DataHost, EventKind, HostService, MigrationState, Operator, Refusal, Reply,
+        Rollout, RolloutKind, RolloutPhase, Secrets, Trail, context::ServiceContext,
         database::state::DatabaseState, jobs::state::Jobs, presence::Presence, releases::Releases,
         rollout::state::Rollouts, slots::state::Overlaps,
     },
@@ -41,6 +41,7 @@ pub struct Service {
     pub(super) presence: Presence,
     pub(super) overlaps: Overlaps,
     pub(super) trail: Trail,
+    pub(super) data_host: Option<DataHost>,
     /// Set from the service's adoption until its first rollout.
     pub adoption: Option<Arc<Adoption>>,
     /// For `@system`: the fleet level that an operator has allowed, even though the systems that

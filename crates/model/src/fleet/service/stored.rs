@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ApplicationName, Fence, HostId, JobName, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        Adoption, ChannelState, Contract, Database, Job, JobLinks, MigrationLock, Migrations,
-        Operator, Quarantine, Removal, Retreat, Rollout, Secrets, Service, Submission, Trail,
-        database::state::DatabaseState, jobs::state::Jobs, presence::Presence, releases::Releases,
-        rollout::state::Rollouts, slots::state::Overlaps,
+        Adoption, ChannelState, Contract, DataHost, Database, Job, JobLinks, MigrationLock,
+        Migrations, Operator, Quarantine, Removal, Retreat, Rollout, Secrets, Service, Submission,
+        Trail, database::state::DatabaseState, jobs::state::Jobs, presence::Presence,
+        releases::Releases, rollout::state::Rollouts, slots::state::Overlaps,
     },
 };
 
@@ -84,6 +84,8 @@ pub struct StoredService {
     pub former_owner: Option<ApplicationName>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub job_links: BTreeMap<JobName, JobLinks>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub data_host: Option<DataHost>,
 }
 
 /// Maps each private field of a part to its field in [`StoredService`].
@@ -114,6 +116,7 @@ impl From<StoredService> for Service {
             changed: stored.changed,
             policy: stored.policy,
             trail: stored.trail,
+            data_host: stored.data_host,
             secrets: stored.secrets,
             adoption: stored.adoption,
             allowed_level: stored.allowed_level,
@@ -126,6 +129,7 @@ impl From<Service> for StoredService {
         let Service { changed, policy, secrets, adoption, trail, allowed_level, .. } = service;
         let mut stored =
             Self { changed, policy, secrets, adoption, trail, allowed_level, ..Self::default() };
+        stored.data_host = service.data_host;
         service.rollouts.store(&mut stored);
         service.releases.store(&mut stored);
         service.database.store(&mut stored);

@@ -32,6 +32,7 @@ impl Service {
             secrets,
             presence,
             overlaps,
+            data_host,
             adoption: _,
             allowed_level: _,
             trail,
@@ -49,6 +50,7 @@ impl Service {
         presence.checkpoint(&mut summary);
         overlaps.checkpoint();
         trail.checkpoint(&mut summary);
+        summary.safeguards.data_host.clone_from(data_host);
         summary
     }
 
@@ -65,6 +67,7 @@ impl Service {
             secrets,
             presence,
             overlaps,
+            data_host,
             adoption,
             allowed_level: _,
             trail,
@@ -84,6 +87,9 @@ impl Service {
         presence.adopt(summary, before, by);
         overlaps.adopt();
         trail.adopt(summary);
+        if before.is_none_or(|before| before.safeguards.data_host == *data_host) {
+            data_host.clone_from(&summary.safeguards.data_host);
+        }
     }
 
     /// Merges the state that was adopted from hosts into that of a restored log.
@@ -99,6 +105,7 @@ impl Service {
             secrets,
             presence,
             overlaps,
+            data_host,
             adoption: _,
             allowed_level: _,
             trail: _,
@@ -114,6 +121,11 @@ impl Service {
         secrets.merge(&adopted.secrets, merge);
         presence.merge(&adopted.presence, merge, is_deployed);
         overlaps.merge();
+        // The data is where it was last moved, whichever state wins.
+        let is_freed = merge.is_newer && !merge.is_partial && adopted.data_host.is_none();
+        if is_freed || adopted.data_host > *data_host {
+            data_host.clone_from(&adopted.data_host);
+        }
     }
 
     /// Marks the service as removed. Keeps the policy, the history, and everything that protects the
@@ -130,6 +142,7 @@ impl Service {
             secrets,
             presence,
             overlaps,
+            data_host,
             adoption,
             allowed_level: _,
             trail: _,
@@ -142,6 +155,7 @@ impl Service {
         secrets.remove();
         presence.remove(owner, by);
         overlaps.remove();
+        *data_host = None;
         *adoption = None;
     }
 }

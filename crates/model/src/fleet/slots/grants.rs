@@ -31,8 +31,7 @@ impl Rollout {
             && !self.service.is_system()
             && host_service.is_stuck()
             && is_other_change
-            && host_service.excluded.is_none()
-            && host_service.parked.is_none()
+            && host_service.is_included()
     }
 }
 
@@ -104,6 +103,12 @@ impl ServiceContext<'_> {
 
     /// P7: grants a slot that moves a host to the last completed release, outside any rollout.
     pub(in crate::fleet) fn converge(&mut self, host: &HostId) -> Result<(), Refusal> {
+        // P27: a former data host may return with the service running.
+        if self.host(host).is_ok_and(|it| it.stands_by && it.awaits_stop()) {
+            self.check_no_system_change(host)?;
+            return self.record_slot(host, Purpose::Converge, None);
+        }
+
         let to = self.service.last_completed().cloned().ok_or(Refusal::NothingBefore)?;
         if self.service.is_down() {
             return Err(Rejection::DownForMigration.into());
@@ -147,7 +152,8 @@ impl ServiceContext<'_> {
         {
             self.requeue_host(id, host);
         }
-        let to = self.host(host)?.current.clone();
+        let host_service = self.host(host)?;
+        let to = host_service.current.clone().filter(|_| !host_service.stands_by);
         self.record_slot(host, Purpose::Park, to)
     }
 
@@ -269,6 +275,7 @@ impl ServiceContext<'_> {
             (Some(change), _, _) => format!("{} already", change.phase.as_str()),
             (None, Some(_), _) if purpose != Purpose::Park => "excluded".into(),
             (None, _, Some(_)) if purpose != Purpose::Park => "drained for maintenance".into(),
+            _ if host_service.stands_by && purpose != Purpose::Park => "standing by".into(),
             _ => return self.check_no_system_change(host),
         };
         Err(Refusal::HostNotFree { host: host.clone(), state })

@@ -107,6 +107,10 @@ impl View<'_> {
         else {
             return Order::Replace;
         };
+        if from.is_exclusive(self.name) || to.is_exclusive(self.name) {
+            return Order::Replace;
+        }
+
         // A hung process takes the whole drain, and the fleet's rollback should not wait for that.
         let may_hang = host_service.overlap.retiring.is_none()
             && self.service.overlapped_ports().contains(&port)

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Fence, Release, Timestamp,
+    definition::DataMode,
     fleet::{Cause, ChangeGrant, Failure, Order, Overlap, PhaseKind},
     host::{
         Change, Effect, Host, Ledger, Observation, OtherSideRelease, Phase, Process, Retirement,
@@ -307,7 +308,10 @@ impl Host {
     /// run side by side, a host that is out of service does not wait for the old release's
     /// drain.
     pub(crate) fn awaits_other(&self, change: &Change) -> bool {
-        let may_coexist = self.setup.beside.is_some()
+        // P27 must hold even if a recovered log has lost the grant, and with it `beside = false`.
+        let mut services = change.goal.iter().flat_map(Release::services);
+        let may_coexist = !services.any(|it| it.data_mode() == Some(DataMode::Exclusive))
+            && self.setup.beside.is_some()
             && self.policy().beside
             && change.goal.is_some()
             && !change.park;

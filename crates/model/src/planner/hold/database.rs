@@ -27,6 +27,16 @@ impl Hold {
                 }
                 advice
             }
+            Obstacle::DataHostLost { host, is_gone: false } => advice![
+                format!("{host} is back. If it is permanently gone, remove it: "),
+                Remedy::Remove(Some(host.clone())),
+                " and then restore a saved copy: ",
+                Then(Remedy::RestoreData(self.service.clone()))
+            ],
+            Obstacle::DataHostLost { host, is_gone: true } => advice![
+                format!("{host} is back with its disk, or you restore a saved copy: "),
+                Remedy::RestoreData(self.service.clone())
+            ],
             Obstacle::Probation { has_failed: false, .. } => advice!["the probation has ended"],
             Obstacle::Probation { service, has_failed: true } => advice![
                 "you roll back, or push a fix: ",

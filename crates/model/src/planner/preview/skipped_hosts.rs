@@ -30,6 +30,7 @@ fn skip_reason(host_service: &HostService, silent: bool) -> String {
     match (&host_service.excluded, &host_service.parked) {
         (Some(by), _) => format!("excluded{}", attribution_suffix(by)),
         (None, Some(by)) => format!("drained for maintenance{}", attribution_suffix(by)),
+        (None, None) if host_service.stands_by => "it stands by".to_owned(),
         (None, None) if silent => "unreachable until the staging deadline".to_owned(),
         (None, None) => "it joined after the push".to_owned(),
     }

@@ -1,0 +1,201 @@
+//! P27: records the one host that has a service's data. The service's other hosts *stand by*: they
+//! stage releases and get secrets, but start nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Fence, HostId, Release, ServiceName,
+    definition::DataMode,
+    fleet::{
+        Availability, EventKind, Fleet, Operator, PartState, Purpose, Refusal, Rejection, Reply,
+        Service,
+        context::{EventWriter, ServiceContext},
+        since,
+    },
+    policy::MigratePer,
+};
+
+/// The host that has a service's data. Of two records, the later one is greater.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DataHost {
+    since: Fence,
+    host: HostId,
+    /// The id of the host's state directory. A reinstalled host has the name, but not the data.
+    state: String,
+}
+
+impl Service {
+    /// The only host that may run the service. It may have departed, or have been reinstalled: see
+    /// [`HostService::stands_by`](super::HostService::stands_by).
+    #[must_use]
+    pub fn data_host(&self) -> Option<&HostId> {
+        self.data_host.as_ref().map(|record| &record.host)
+    }
+
+    /// Whether the service stops for a migration, which would be a second process on its data.
+    pub(in crate::fleet) fn stops_to_migrate(&self, name: &ServiceName) -> bool {
+        let mut releases = self.open_targets().chain(self.last_completed());
+        self.policy.downtime || releases.any(|release| release.is_exclusive(name))
+    }
+}
+
+impl Fleet {
+    /// Runs after each log entry, because many of them add hosts or end rollouts.
+    pub(in crate::fleet) fn review_data_hosts(&mut self, writer: &mut EventWriter) {
+        let services = self.services.iter().filter(|(_, service)| service.data_host.is_some());
+        for name in services.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            let Ok(mut context) = self.context(&name, writer) else { continue };
+            if context.may_use_all_hosts() {
+                context.service.data_host = None;
+            }
+            context.mark_standby_hosts();
+        }
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Refuses a release that needs a data host, if the fleet cannot tell which host that is.
+    pub(in crate::fleet) fn check_data_mode(&self, release: &Release) -> Result<(), Rejection> {
+        let needs_choice = release.needs_data_host(self.name) && self.service.data_host.is_none();
+        if needs_choice && self.members().count() > 1 {
+            let hosts = self.members().map(|(host, _)| host.clone()).collect();
+            return Err(Rejection::DataOnSeveralHosts { service: self.name.clone(), hosts });
+        }
+        Ok(())
+    }
+
+    /// P2: a migration per host would run again on the same data after a move.
+    pub(in crate::fleet) fn check_migrates_once(&self, release: &Release) -> Result<(), Rejection> {
+        let is_per_host = self.service.migrates_per(release) == MigratePer::Host;
+        if release.migrates && is_per_host && release.needs_data_host(self.name) {
+            return Err(Rejection::DataMigratesPerHost { service: self.name.clone() });
+        }
+        Ok(())
+    }
+
+    /// Makes the service's only host its data host, if a new rollout's target needs one.
+    pub(in crate::fleet) fn choose_data_host(&mut self, target: Option<&Release>) {
+        if self.level >= since::DATA_HOSTS
+            && self.service.data_host.is_none()
+            && target.is_some_and(|target| target.needs_data_host(self.name))
+        {
+            let host = self.members().next().map(|(host, _)| host.clone());
+            host.into_iter().for_each(|host| self.set_data_host(host));
+        }
+    }
+
+    fn set_data_host(&mut self, host: HostId) {
+        let state = self.hosts[&host].state.clone();
+        self.service.data_host = Some(DataHost { since: self.writer.fence(), host, state });
+        self.mark_standby_hosts();
+    }
+
+    /// Whether `"per-host"` has completed, or nothing has. A release without the key frees no host,
+    /// because each would start with empty folders.
+    fn may_use_all_hosts(&self) -> bool {
+        let service = &*self.service;
+        let is_per_host = |it: &Release| it.data_mode(self.name) == Some(DataMode::PerHost);
+        let mut running = self.members().filter_map(|(_, it)| it.current.as_ref());
+        service.last_completed().is_none_or(is_per_host)
+            && service.open_targets().all(is_per_host)
+            && service.adoption.is_none()
+            && running.all(is_per_host)
+            && self.members().all(|(_, it)| it.change.is_none() || it.is_parked())
+    }
+
+    /// Derives each host's `stands_by` from the data host.
+    pub(in crate::fleet) fn mark_standby_hosts(&mut self) {
+        let lacks_data = |host: &HostId| {
+            let record = self.service.data_host.as_ref();
+            record.is_some_and(|it| it.host != *host || it.state != self.hosts[host].state)
+        };
+        let outdated = self.members().filter(|(host, it)| it.stands_by != lacks_data(host));
+        for host in outdated.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
+            let Ok(host_service) = self.host_mut(&host) else { continue };
+            host_service.stands_by = !host_service.stands_by;
+            if host_service.stands_by {
+                self.withdraw(&host);
+            }
+            self.touch();
+        }
+    }
+
+    /// Takes back every permission to start from a host that now stands by.
+    fn withdraw(&mut self, host: &HostId) {
+        self.revoke(host);
+        for id in [self.service.active_id(), self.service.next_id()].into_iter().flatten() {
+            self.set_part(id, host, PartState::Dropped);
+        }
+
+        let Ok(host_service) = self.host_mut(host) else { return };
+        (host_service.failed, host_service.was_stuck) = (None, false);
+        if let Some(change) = &mut host_service.change
+            && change.purpose == Purpose::Park
+        {
+            change.to = None;
+        }
+    }
+
+    /// Changes the data host of this service and of `services`. Call it atomically.
+    pub(in crate::fleet) fn move_data(
+        &mut self,
+        services: &BTreeSet<ServiceName>,
+        to: &HostId,
+        stopped_under: &BTreeMap<ServiceName, Fence>,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        for name in [self.name].into_iter().chain(services) {
+            let fence = stopped_under.get(name).copied();
+            self.switch_to(name, |context| context.move_service(to, fence, by))??;
+        }
+        Ok(Reply::Done)
+    }
+
+    fn move_service(
+        &mut self,
+        to: &HostId,
+        stopped_under: Option<Fence>,
+        by: &Operator,
+    ) -> Result<(), Refusal> {
+        if self.service.data_host.is_none() {
+            return Err(Rejection::NoDataHost { service: self.name.clone() }.into());
+        }
+        if !self.host(to)?.stands_by {
+            return Ok(());
+        }
+        self.view().check_disks(self.name)?;
+        let from = self.members().find(|(_, it)| !it.stands_by).map(|(host, _)| host.clone());
+        if let Some(from) = &from {
+            self.check_data_unchanged(from, stopped_under)?;
+        }
+
+        self.set_data_host(to.clone());
+        let action = format!("move the data to {to}");
+        self.emit(None, None, EventKind::OperatorAction { action, by: by.clone() });
+        if let Some(from) = &from {
+            self.host_mut(from)?.parked = None;
+            self.return_to_service(from)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the host may have written to its data since the copy began.
+    fn check_data_unchanged(&self, host: &HostId, fence: Option<Fence>) -> Result<(), Refusal> {
+        let record = self.host(host)?;
+        let is_stopped = match &record.change {
+            Some(change) => record.is_parked() && fence == Some(change.fence),
+            None => {
+                fence.is_none()
+                    && record.current.is_none()
+                    && record.availability == Availability::Out
+            }
+        };
+        if !is_stopped || self.service.migration_lock().is_some() {
+            let service = self.name.clone();
+            return Err(Rejection::DataInUse { service, host: host.clone() }.into());
+        }
+        Ok(self.view().check_no_jobs((self.name, self.service), |_| true)?)
+    }
+}
