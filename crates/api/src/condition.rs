@@ -108,7 +108,7 @@ impl ServiceStatus {
             let has_release = host.current.is_some()
                 || (self.completed.is_some() && (host.counted || host.last_failure.is_some()));
             let is_due = has_release || none_serves || self.awaits_grant_for(host);
-            is_due && host.parked.is_none() && host.excluded.is_none()
+            is_due && host.is_included()
         };
         let hosts: Vec<&HostStatus> = self.hosts.iter().filter(should_serve).collect();
         let serving = hosts.iter().filter(|host| host.serves()).count();
@@ -120,7 +120,9 @@ impl ServiceStatus {
         let condition = match (failing, serving) {
             (0, _) if self.disk_ahead().is_some() => Condition::Degraded,
             _ if self.stopped.is_some() && self.disk_ahead().is_none() => Condition::Stopped,
-            _ if none_serves && self.hosts.is_empty() => Condition::Down,
+            _ if self.completed.is_some() && self.hosts.iter().all(|host| host.stands_by) => {
+                Condition::Down
+            }
             (0, _) if self.excluded_on_quarantined().next().is_none() => Condition::Ok,
             (0, _) => Condition::Degraded,
             (_, 0) if remaining_instances == 0 => Condition::Down,
@@ -185,6 +187,12 @@ impl ServiceStatus {
 }
 
 impl HostStatus {
+    /// Whether the host should run the service: it is not drained, excluded or standing by.
+    #[must_use]
+    pub fn is_included(&self) -> bool {
+        self.parked.is_none() && self.excluded.is_none() && !self.stands_by
+    }
+
     /// Whether the service is healthy on this host, but its balancer sends it no requests. The
     /// service's logs will not show the cause.
     #[must_use]
@@ -210,8 +218,7 @@ impl HostStatus {
     /// Whether the host is reachable and should serve its release, but does not.
     #[must_use]
     pub fn is_failing(&self) -> bool {
-        let is_expected =
-            self.current.is_some() && self.parked.is_none() && self.excluded.is_none();
+        let is_expected = self.current.is_some() && self.is_included();
         let is_steady = self.change.is_none() && self.system.is_none() && self.silent_ms.is_none();
         is_expected && is_steady && !self.serves()
     }

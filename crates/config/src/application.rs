@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use model::{
     ServiceName,
-    definition::{self as record, Keys, ServiceDefinition},
+    definition::{self as record, DataMode, Keys, ServiceDefinition},
 };
 use toml::{
     Table, Value,
@@ -141,6 +141,9 @@ impl Application {
             let keys = document["service"][&name].as_table().map(service_keys).unwrap_or_default();
             match (name.parse::<ServiceName>(), definition) {
                 (Ok(name), Some(definition)) if !name.is_system() => {
+                    if let Some(problem) = folders::disagreement(&definition, &services) {
+                        sink.at(&location, problem);
+                    }
                     let line = lines.get(&location.key).map_or(0, |line| *line as u32);
                     services.push((
                         ServiceDefinition { name, line, keys, soak: definition.soak },
@@ -169,7 +172,8 @@ impl Application {
             );
         }
         root.finish(|key| {
-            let is_service_key = ["assets", "command", "container", "port", "probe"].contains(&key);
+            let is_service_key =
+                ["assets", "command", "container", "data", "port", "probe"].contains(&key);
             is_service_key.then(|| "belongs in a [service.NAME] table".to_owned())
         });
         let application = tasks.map(|tasks| Self { tasks, services, record });
@@ -234,6 +238,7 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
     let limits = resolve::limits(programs::limits(section.section("limits")));
     let soak = section.read("soak", duration(Duration::ZERO..=MAX_SOAK)).or(Duration::ZERO);
     let assets = section.read("assets", folders::assets).optional();
+    let data = section.read("data", folders::data_mode).optional();
     let (writable, persistent) = folders::read(section)?;
     let (container, unused_ports) = container?;
     let definition = Definition {
@@ -256,10 +261,16 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
         // across starts.
         writable: if container { Vec::new() } else { writable },
         persistent,
+        data: data?,
         assets: assets?,
     };
     if let Some(problem) = definition.assets_conflict(Path::to_owned) {
         section.report_key("assets", problem);
+        return None;
+    }
+    if definition.data == Some(DataMode::Exclusive) && definition.instances > Some(1) {
+        let problem = "\"exclusive\" allows one process; remove instances, or set \"one-host\"";
+        section.report_key("data", problem);
         return None;
     }
     Some(definition)

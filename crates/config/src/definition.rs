@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use model::{Release, ServiceName, definition::Keys};
+use model::{
+    Release, ServiceName,
+    definition::{DataMode, Keys},
+};
 use ports::{
     ProbeSpec,
     supervisor::{KillMode, Limits, Readiness, StopSignal},
@@ -46,6 +49,7 @@ pub struct Definition {
     pub writable: Vec<PathBuf>,
     /// Folders that all releases share.
     pub persistent: Vec<PathBuf>,
+    pub data: Option<DataMode>,
     /// A read-only folder of files with hashed names. Hosts add the assets of the service's other
     /// releases to it.
     pub assets: Option<PathBuf>,
@@ -133,6 +137,12 @@ impl Definition {
         ))
     }
 
+    /// A persistent folder that both services name.
+    #[must_use]
+    pub fn common_folder(&self, other: &Self) -> Option<&PathBuf> {
+        self.persistent.iter().find(|folder| other.persistent.contains(folder))
+    }
+
     /// Whether the service or its host adds files below the release's root.
     #[must_use]
     pub fn has_folders(&self) -> bool {
@@ -156,6 +166,10 @@ impl Service {
             }
         }
         service.instances = definition.instances.unwrap_or(self.instances);
+        if definition.data == Some(DataMode::Exclusive) {
+            // P27: the host's file may have changed since the push was checked.
+            service.instances = 1;
+        }
         service.instances_at_once = self.instances_at_once.or(definition.instances_at_once);
         service.programs.holds_socket =
             definition.holds_socket.unwrap_or(self.programs.holds_socket);
@@ -177,6 +191,13 @@ impl Service {
     /// Why the service cannot run with these settings and this definition, if it cannot.
     #[must_use]
     pub fn conflict(&self, definition: &Definition) -> Option<String> {
+        if definition.data == Some(DataMode::Exclusive) && self.instances > 1 {
+            return Some(format!(
+                "data = \"exclusive\" allows one process, but the host sets instances = {}: remove that, or set data = \"one-host\"",
+                self.instances
+            ));
+        }
+
         let service = self.with_placement(definition);
         let probe = self.probe.as_ref().or(definition.probe.as_ref());
         let port_users = [

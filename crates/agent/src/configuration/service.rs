@@ -109,6 +109,14 @@ impl Table {
     /// host's configuration sets. The definition's other keys are not stored here, because each
     /// process gets them from its own release.
     pub(crate) fn with_placement(mut self, defined: &Keys) -> Self {
+        // P27: the host's file may have changed since the push was checked.
+        if self.settings.instances > 1
+            && defined.get("data").is_some_and(|it| it == "\"exclusive\"")
+        {
+            self.settings.instances = 1;
+            self.keys.remove("instances");
+        }
+
         let mut defined = defined.clone();
         defined.retain(|key, _| {
             PLACEMENT_KEYS.contains(&key.as_str()) && !self.settings.host_keys.contains(key)

@@ -107,7 +107,10 @@ fn hosts(out: &mut Scope<'_>, service: &v1::ServiceStatus) {
         host.silent_ms.map_or(host.availability(), |_| Availability::Unknown)
     };
     for availability in [Availability::In, Availability::Out, Availability::Unknown] {
-        let hosts = service.hosts.iter().filter(|host| availability_of(host) == availability);
+        let hosts = service
+            .hosts
+            .iter()
+            .filter(|host| !host.stands_by && availability_of(host) == availability);
         out.with("availability", availability).count(catalog::HOSTS, hosts);
     }
     let capacity = service.capacity();

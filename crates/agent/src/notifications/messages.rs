@@ -169,8 +169,7 @@ pub(super) fn down(
     };
     let inspect = format!("`deployinator status --service {name}` shows each host{logs}");
     let mut causes = BTreeMap::<&str, Vec<&str>>::new();
-    for host in status.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none())
-    {
+    for host in status.hosts.iter().filter(|host| host.is_included()) {
         let cause = match host.trouble.as_str() {
             _ if host.silent_ms.is_some() => "its agent does not answer",
             "" if host.is_crash_looping() => "the service keeps exiting",

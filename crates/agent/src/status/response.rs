@@ -156,7 +156,7 @@ fn service_status(
             .hosts_declaring(name)
             .any(|(_, it)| it.current.is_some() && it.overlap.port.is_some()),
         policy: Some(service.policy.clone().into()),
-        data_host: None,
+        data_host: service.data_host().map(ToString::to_string),
         active: service.active().map(with_gates),
         next: service.next().map(with_gates),
         completed: service.last_completed().cloned().map(Into::into),
@@ -330,7 +330,7 @@ fn host_status(
 
     v1::HostStatus {
         host: host.to_string(),
-        stands_by: false,
+        stands_by: host_service.stands_by,
         address: record.map(|record| record.address.to_string()).unwrap_or_default(),
         zone: record.and_then(|record| record.zone.clone()),
         current: claim.map_or(&host_service.current, |claim| &claim.running).as_ref().map(to_wire),
@@ -350,7 +350,12 @@ fn host_status(
         pid: sighting.and_then(|sighting| sighting.pid),
         restarts: sighting.map(|sighting| sighting.restarts),
         trouble: reported_problem
-            .or_else(|| host_service.out_reason.clone().filter(|_| host_service.change.is_none()))
+            .or_else(|| {
+                host_service
+                    .out_reason
+                    .clone()
+                    .filter(|_| host_service.change.is_none() && !host_service.stands_by)
+            })
             .unwrap_or_default(),
         waits_for: same_phase.and_then(|sighting| sighting.waits_for.clone()).unwrap_or_default(),
         health: sighting

@@ -37,8 +37,7 @@ pub(crate) fn outages(fleet: &Fleet, view: &LeaderView) -> Vec<Outage> {
             let Some(host_service) = record.services.get(&service) else { continue };
             // Missing checks are expected here: operators may remove a drained or excluded host
             // from their own balancer.
-            if !silent.is_site && (host_service.parked.is_some() || host_service.excluded.is_some())
-            {
+            if !silent.is_site && !host_service.is_included() {
                 continue;
             }
             let outage =

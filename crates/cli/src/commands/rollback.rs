@@ -255,7 +255,8 @@ impl Snapshot {
             .iter()
             .filter_map(|name| self.status.service(name.as_str()))
             .flat_map(|it| &it.hosts);
-        let unreachable = hosts.filter(|it| it.silent_ms.is_some() && it.excluded.is_none());
+        let unreachable =
+            hosts.filter(|it| it.silent_ms.is_some() && it.excluded.is_none() && !it.stands_by);
         for host in unreachable.map(|it| &it.host).collect::<BTreeSet<_>>() {
             render::warn(&format!(
                 "{host} is unreachable, and the rollback waits for it. To go on without it: `deployinator hosts exclude {host} --reason WHY`"

@@ -144,8 +144,10 @@ impl Printer {
         };
         self.announce_live(service, &release.id);
         let name = &service.service;
-        let others =
-            service.hosts.iter().filter(|host| !runs(host, &release.id) && host.parked.is_none());
+        let others = service
+            .hosts
+            .iter()
+            .filter(|host| !runs(host, &release.id) && host.parked.is_none() && !host.stands_by);
         let (excluded, late): (Vec<_>, Vec<_>) = others.partition(|host| host.excluded.is_some());
         let names = |hosts: &[&HostStatus]| {
             join_truncated(&hosts.iter().map(|it| &it.host).collect::<Vec<_>>(), MAX_LISTED_HOSTS)

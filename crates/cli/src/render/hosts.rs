@@ -167,6 +167,9 @@ pub(super) fn availability(host: &HostStatus, paint: Paint) -> String {
     if let Some(state) = system::state(host, paint) {
         return state;
     }
+    if host.stands_by && host.availability() != Availability::In {
+        return paint.faint("standby");
+    }
     if host.is_crash_looping() {
         return paint.bad("crash loop");
     }

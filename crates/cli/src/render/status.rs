@@ -138,8 +138,7 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
     }));
     let is_held =
         |host: &HostStatus| service.holds.iter().any(|hold| hold.host.as_ref() == Some(&host.host));
-    let hosts =
-        service.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
+    let hosts = service.hosts.iter().filter(|host| host.is_included());
     let (silent, reachable): (Vec<_>, Vec<_>) =
         hosts.filter(|host| !is_held(host)).partition(|host| host.silent_ms.is_some());
     if let Some(HostStatus { host, .. }) = silent.first() {

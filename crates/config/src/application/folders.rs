@@ -2,9 +2,10 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use model::definition::{DataMode, ServiceDefinition};
 use toml::Value;
 
-use crate::{section::Section, values::texts};
+use crate::{Definition, section::Section, values::texts};
 
 /// Returns `writable` and `persistent`, each sorted, so that a folder precedes those inside it.
 pub(super) fn read(section: &mut Section<'_>) -> Option<(Vec<PathBuf>, Vec<PathBuf>)> {
@@ -27,6 +28,30 @@ pub(super) fn read(section: &mut Section<'_>) -> Option<(Vec<PathBuf>, Vec<PathB
         }
     }
     Some((writable, persistent))
+}
+
+/// The spelling must be exact, because the fleet compares the recorded text.
+pub(super) fn data_mode(value: &Value) -> Result<DataMode, String> {
+    match value.as_str() {
+        Some("exclusive") => Ok(DataMode::Exclusive),
+        Some("one-host") => Ok(DataMode::OneHost),
+        Some("per-host") => Ok(DataMode::PerHost),
+        _ => Err(r#"must be "exclusive", "one-host" or "per-host""#.into()),
+    }
+}
+
+/// Finds an earlier service that names one of these persistent folders with another `data`.
+pub(super) fn disagreement(
+    definition: &Definition,
+    earlier: &[(ServiceDefinition, Definition)],
+) -> Option<String> {
+    earlier.iter().filter(|(_, other)| other.data != definition.data).find_map(|(record, other)| {
+        let folder = definition.common_folder(other)?.display();
+        Some(format!(
+            "{} also has the persistent folder {folder}; give both services the same value of data",
+            record.name
+        ))
+    })
 }
 
 pub(super) fn assets(value: &Value) -> Result<PathBuf, String> {

@@ -238,3 +238,37 @@ fn only_jobs_that_older_agents_refuse_need_level_6() {
         assert_eq!(level(1, 1, times), Some(6), "{times}");
     }
 }
+
+#[test]
+fn fleet_and_hosts_read_the_same_data_mode() {
+    for value in ["exclusive", "one-host", "per-host"] {
+        let Application { record, services, .. } =
+            read(&format!("[service.web]\ndata = '{value}'")).unwrap();
+        assert_eq!(record.services[0].data_mode(), Some(services[0].data.unwrap()));
+        assert_eq!(record.newest_key().unwrap().name(), "data");
+    }
+}
+
+#[test]
+fn bad_data_modes_are_refused() {
+    for (lines, expected) in [
+        ("data = 'Exclusive'", "must be \"exclusive\""),
+        ("data = ['storage']", "must be \"exclusive\""),
+        ("data = 'exclusive'\ninstances = 2", "allows one process"),
+        (
+            "data = 'one-host'\npersistent = ['a']\n[service.jobs]\npersistent = ['./a']",
+            "the same value",
+        ),
+    ] {
+        let problem = read(&format!("[service.web]\n{lines}")).unwrap_err();
+        assert!(problem.contains(expected), "{problem}");
+    }
+}
+
+#[test]
+fn host_cannot_multiply_an_exclusive_service() {
+    let definition = Definition { data: Some(DataMode::Exclusive), ..Definition::default() };
+    let host = host("instances = 2");
+    assert!(host.conflict(&definition).unwrap().contains("instances = 2"));
+    assert_eq!(host.with_placement(&definition).instances, 1);
+}

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use config::{Balancer, Definition, Service, Settings};
+use config::{Balancer, Definition, Inventory, Service, Settings};
 use model::{Release, ServiceName, host::Ledger};
 use ports::{ProbeSpec, supervisor::Limits};
 use supervisor::{account, limits};
@@ -60,6 +60,13 @@ pub fn obstacle(
             manifest::FILE
         ));
     }
+    if release.needs_data_host(name) && matches!(settings.inventory, Inventory::Ec2(_)) {
+        return Some(format!(
+            "service.{name}.data keeps the only copy of the data on one host, but this fleet finds its hosts in EC2, \
+             where an Auto Scaling group deletes them with their disks. Keep the data in a database or in object \
+             storage, and set data = \"per-host\""
+        ));
+    }
     if let Some(why) = release
         .id
         .is_image()
@@ -80,7 +87,7 @@ pub fn obstacle(
         if let (Some(port), None, None) = (current.port(), next.port(), release.service(name)) {
             return Some(format!("it would lose the port {port} that the current release sets; set service.{name}.port on the hosts"));
         }
-        let overlaps = host.beside.is_some() && push.beside.unwrap_or(ledger.policy.beside);
+        let overlaps = host.beside.is_some() && push.beside.unwrap_or(ledger.policy.beside) && !release.is_exclusive(name);
         let is_serving = !ledger.is_idle();
         let move_problem = is_serving.then(|| move_obstacle(name, host, (&current, &next), overlaps)).flatten();
         let current_addresses = if is_serving { addresses(&current) } else { Vec::new() };

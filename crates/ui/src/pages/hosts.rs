@@ -92,6 +92,7 @@ pub(super) fn condition(host: &HostStatus) -> (Tone, &'static str) {
         host.change.as_ref().is_some_and(|it| it.for_system || host.system.is_some());
     match (host.phase(), &host.system) {
         _ if host.excluded.is_some() => (Tone::Off, "excluded"),
+        (None, _) if host.stands_by && host.current.is_none() => (Tone::Off, "standby"),
         (Some(HostPhase::Parked), _) => {
             (Tone::Off, if host.parked.is_some() { "drained" } else { "stopped" })
         }

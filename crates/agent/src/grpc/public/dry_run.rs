@@ -197,9 +197,7 @@ fn describe(
     };
     let takes_part = |host: &HostId| {
         let host_service = fleet.hosts.get(host).and_then(|known| known.services.get(&service));
-        host_service.is_some_and(|host_service| {
-            host_service.excluded.is_none() && host_service.parked.is_none()
-        })
+        host_service.is_some_and(|host_service| host_service.is_included())
     };
     let obstacles = view.hosts.iter().filter(|(host, _)| takes_part(host));
     let obstacles = obstacles.filter_map(|(host, (_, reports))| {

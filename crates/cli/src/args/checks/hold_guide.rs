@@ -172,6 +172,8 @@ fn database_holds() -> Vec<HoldReason> {
         blocked(Obstacle::DiskAhead { service: service(), host: host() }),
         blocked(Obstacle::ContractPending { service: service(), generation: 7 }),
         blocked(Obstacle::ContractDue { service: service(), release: release(), generation: 7 }),
+        blocked(Obstacle::DataHostLost { host: host(), is_gone: false }),
+        blocked(Obstacle::DataHostLost { host: host(), is_gone: true }),
         blocked(Obstacle::NoBackupHost { service: service() }),
         blocked(Obstacle::OtherService { service: service() }),
         blocked(Obstacle::JobRunning {

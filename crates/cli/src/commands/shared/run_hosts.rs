@@ -63,6 +63,7 @@ impl Hosts {
         }
         let best = self.all().await?.iter().min_by_key(|it| {
             (
+                it.stands_by,
                 it.current.is_none(),
                 it.silent_ms.is_some(),
                 it.excluded.is_some() || it.parked.is_some(),

@@ -49,7 +49,8 @@ impl Goal {
                     && !migrates
             }
             Self::In => {
-                phase.is_none() && (host.availability() == Availability::In || has_no_release)
+                phase.is_none()
+                    && (host.availability() == Availability::In || has_no_release || host.stands_by)
             }
         };
         let hold = service.holds.iter().find(|hold| {
@@ -290,9 +291,7 @@ fn pending(
     if service.stopped.is_some() != (goal == Goal::Out) {
         return Err(reversed_error(name.as_str(), name.as_str()));
     }
-    let takes_part = |host: &&HostStatus| {
-        goal == Goal::Out || (host.parked.is_none() && host.excluded.is_none())
-    };
+    let takes_part = |host: &&HostStatus| goal == Goal::Out || host.is_included();
     let hosts: Vec<&HostStatus> = service.hosts.iter().filter(takes_part).collect();
     let why = match hosts.iter().find(|host| host.phase() == Some(HostPhase::Stuck)) {
         Some(stuck) if goal == Goal::In => format!("it fails to start on {}", stuck.host),
