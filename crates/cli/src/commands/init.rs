@@ -1,6 +1,7 @@
 //! `init`: writes a `deployinator.toml` and an ignore file for the project in the current folder.
 
 mod command;
+mod data;
 mod dockerfile;
 mod files;
 mod frameworks;
@@ -23,6 +24,7 @@ use std::{
 use api::Exit;
 
 use self::project::Project;
+use super::shared::confirm;
 use crate::{
     args::Init,
     failure::Failure,
@@ -54,6 +56,10 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
         Some(name) => name.to_string(),
         None => name::derive(&root, project.declared_name.as_deref()),
     };
+    if !project.persistent.is_empty() && confirm::may_ask() && !root.join(manifest::FILE).exists() {
+        project.data = data::ask(&project);
+    }
+
     let text = template::render(&project, &name);
     let written =
         File::create_new(manifest::FILE).and_then(|mut file| file.write_all(text.as_bytes()));

@@ -60,6 +60,8 @@ pub(super) struct Project {
     pub(super) probe: Option<String>,
     pub(super) writable: Vec<&'static str>,
     pub(super) persistent: Vec<String>,
+    /// The value of `data`, if the user has chosen one.
+    pub(super) data: Option<&'static str>,
     /// The folder of static assets. Set only if the framework reads it on each request, because it
     /// must also serve files that are added from other releases.
     pub(super) assets: Option<&'static str>,

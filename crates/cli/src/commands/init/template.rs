@@ -2,7 +2,10 @@
 
 use toml::Value;
 
-use super::project::{Artifact, Project, Service};
+use super::{
+    data,
+    project::{Artifact, Project, Service},
+};
 
 const DEFAULT_PORT: u16 = 8080;
 const TCP_PROBE: &str =
@@ -71,6 +74,10 @@ fn table(project: &Project, service: &Service) -> Vec<String> {
             "persistent = {}    # kept, but not shared between hosts",
             list(&project.persistent)
         ));
+        for (value, meaning) in data::CHOICES {
+            let prefix = if project.data == Some(value) { "" } else { "# " };
+            lines.push(format!("{prefix}data = \"{value}\"    # {meaning}"));
+        }
     }
     lines
 }

@@ -80,6 +80,11 @@ pub(crate) fn is_declined(failure: &Failure) -> bool {
 
 /// Returns whether the user types "yes".
 pub(crate) fn ask(question: &str) -> bool {
+    read_answer(question).eq_ignore_ascii_case("yes")
+}
+
+/// Returns the line that the user types. It is empty at the end of input.
+pub(crate) fn read_answer(question: &str) -> String {
     let mut err = std::io::stderr().lock();
     let _ = write!(err, "{question}: ");
     let _ = err.flush();
@@ -92,5 +97,5 @@ pub(crate) fn ask(question: &str) -> bool {
     if !answer.ends_with('\n') {
         let _ = writeln!(err);
     }
-    read.is_ok() && answer.trim().eq_ignore_ascii_case("yes")
+    if read.is_ok() { answer.trim().to_owned() } else { String::new() }
 }
