@@ -15,7 +15,7 @@ use std::{
 use config::Definition;
 use model::{ReleaseId, ServiceName};
 
-use crate::writable::Folders;
+use crate::{ledger, state_file, writable::Folders};
 
 pub(crate) const FOLDER: &str = "data";
 /// The prefix of the agent's own entries.
@@ -25,6 +25,8 @@ const RESERVED: &str = ".deployinator-";
 const RETAINED: &str = ".deployinator-writable";
 /// The links to the folders that other services of an image share with this one.
 pub(crate) const SHARED: &str = ".deployinator-shared";
+/// The file beside the ledger that lists the persistent folders of all completed releases.
+const HISTORY: &str = "folders.json";
 /// Files that keep an empty folder in Git. A new folder gets them from the image.
 const PLACEHOLDERS: [&str; 3] = [".keep", ".gitkeep", ".gitignore"];
 /// A tree with more folders than this counts as data, without a further search for files.
@@ -35,6 +37,7 @@ pub(crate) const MAX_LINKS: usize = 40;
 /// of a release.
 pub struct Data<'a> {
     dir: PathBuf,
+    history: PathBuf,
     /// An image's working directory, which decides between several aliases.
     working_directory: Option<&'a Path>,
 }
@@ -50,7 +53,11 @@ pub struct DroppedFolder {
 impl<'a> Data<'a> {
     #[must_use]
     pub fn of(state: &Path, service: &ServiceName) -> Self {
-        Self { dir: state.join(FOLDER).join(service.as_str()), working_directory: None }
+        Self {
+            dir: state.join(FOLDER).join(service.as_str()),
+            history: ledger::service_dir(state, service).join(HISTORY),
+            working_directory: None,
+        }
     }
 
     pub(crate) fn in_image(self, working_directory: Option<&'a Path>) -> Self {
@@ -61,7 +68,11 @@ impl<'a> Data<'a> {
     /// same alias rules.
     #[must_use]
     pub fn shared(&self) -> Self {
-        Self { dir: self.dir.join(SHARED), working_directory: self.working_directory }
+        Self {
+            dir: self.dir.join(SHARED),
+            history: self.history.clone(),
+            working_directory: self.working_directory,
+        }
     }
 
     pub(crate) fn shared_target(&self, names: &[PathBuf], name: &Path) -> Option<PathBuf> {
@@ -140,9 +151,27 @@ impl<'a> Data<'a> {
         writable: &Path,
         release: &ReleaseId,
     ) -> Option<PathBuf> {
-        let mut covered = self.stored().filter(|name| overlaps(writable, name));
+        let mut former = self.history();
+        former.retain(|name| !names.iter().any(|current| overlaps(current, name)));
+        let mut covered = self.stored().chain(former).filter(|name| overlaps(writable, name));
         let path = self.dir.join(RETAINED).join(release.as_str()).join(flat_name(writable));
         covered.any(|name| !self.is_used(names, &self.path_of(&name))).then_some(path)
+    }
+
+    /// Saves the fleet's earlier values of `persistent`. A new host has never had those folders.
+    pub fn save_history(&self, lists: &BTreeSet<String>) -> Result<(), state_file::FileError> {
+        let mut names = BTreeSet::new();
+        for list in lists {
+            let keys = [("persistent".to_owned(), list.clone())].into();
+            names.extend(
+                Definition::from_keys(&keys, &BTreeSet::new()).unwrap_or_default().persistent,
+            );
+        }
+        if names == self.history() { Ok(()) } else { state_file::write(&self.history, &names) }
+    }
+
+    fn history(&self) -> BTreeSet<PathBuf> {
+        state_file::read(&self.history).ok().flatten().unwrap_or_default()
     }
 
     /// The folder with all retained writable folders, if it has data.
@@ -155,7 +184,8 @@ impl<'a> Data<'a> {
     /// has written files in it at a path that another release declares persistent.
     pub(crate) fn preserve_mirror(&self, mirror: &Path) -> io::Result<()> {
         let mirror = mirror.canonicalize()?;
-        let mirror_data = Self { dir: mirror.clone(), working_directory: None };
+        let mirror_data =
+            Self { dir: mirror.clone(), history: self.history.clone(), working_directory: None };
         let image_folders: Vec<PathBuf> =
             mirror_data.stored().filter(|it| it.is_absolute() && it != Path::new("/tmp")).collect();
         let mut folders = self.stored().flat_map(|name| {

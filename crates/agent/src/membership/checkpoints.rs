@@ -10,7 +10,9 @@ use std::{
 };
 
 use host::{
-    clock, ledger,
+    clock,
+    data::Data,
+    ledger,
     secrets::store::Store,
     state_file::{self, FileError},
 };
@@ -132,7 +134,8 @@ pub(super) async fn run(
         let mut result = Ok(());
         if checkpoints != saved {
             let stored = Stored::pack(checkpoints.clone());
-            result = state_file::write_private(&context.state.checkpoints(), &stored);
+            result = state_file::write_private(&context.state.checkpoints(), &stored)
+                .and(save_folders(&context, &assignment));
             if result.is_ok() {
                 saved = checkpoints.clone();
             }
@@ -155,6 +158,17 @@ pub(super) async fn run(
             () = sleep(RETRY_PAUSE), if result.is_err() => (),
         }
     }
+}
+
+fn save_folders(context: &Context, assignment: &Assignment) -> Result<(), FileError> {
+    for (name, summary) in &assignment.summaries {
+        let lists = &summary.safeguards.folder_lists;
+        // The service's runner reports a directory that cannot be created.
+        if !lists.is_empty() && context.state.service(name).is_ok() {
+            Data::of(context.state.path(), name).save_history(lists)?;
+        }
+    }
+    Ok(())
 }
 
 /// Lets the fleet compare these services. Then pauses, because a lagging replica needs time to show
