@@ -5,6 +5,7 @@
 //! rollout waits for any of this.
 
 mod delivery;
+pub(crate) mod dropped_data;
 mod endpoint;
 mod expiry;
 mod formats;

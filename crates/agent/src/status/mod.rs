@@ -5,6 +5,7 @@ mod adoption;
 mod advice;
 pub(crate) mod channels;
 mod database;
+pub(crate) mod dropped_folders;
 mod image_advice;
 pub(crate) mod jobs;
 mod last_push;

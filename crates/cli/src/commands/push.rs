@@ -182,7 +182,7 @@ async fn deliver_and_push(
     }
     let changes = policy_changes(context, services, push.policy.as_ref()).await;
     let mut confirmed = admission::confirm_naming(&context.client, services, &push).await?;
-    confirmed.extend(confirm_dropped_folders(context, services, &push).await?);
+    confirmed.extend(confirm_data_risks(context, services, &push).await?);
     let mut pushed =
         context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
     pushed.warnings.retain(|warning| !confirmed.contains(warning));
@@ -218,9 +218,10 @@ async fn deliver_and_push(
     Ok(code)
 }
 
-/// On a terminal, asks for confirmation if the new release no longer uses a persistent folder.
+/// On a terminal, asks for confirmation if the new release drops a persistent folder, or
+/// shares one with the old process.
 /// Returns the warnings that were shown.
-async fn confirm_dropped_folders(
+async fn confirm_data_risks(
     context: &Context,
     services: &[ServiceName],
     push: &PushRequest,

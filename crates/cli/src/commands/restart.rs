@@ -8,7 +8,7 @@ use super::{
     shared::{
         application::warn_of_skipped,
         follow::{IfDown, report_and_follow},
-        witness,
+        overlap, witness,
     },
 };
 use crate::{args::Restart, failure::Failure};
@@ -18,6 +18,7 @@ pub(super) async fn run(context: &mut Context, args: Restart) -> Result<u8, Fail
         service.stopped.is_none() && (service.completed.is_some() || service.active.is_some())
     };
     let services = context.services_where(args.service_arg.name(), is_running).await?;
+    overlap::confirm_restart(context, "restart", &services).await?;
     for (at, service) in services.iter().enumerate() {
         let result = restart(context, service.clone(), &args).await;
         // Stop at the first failure, because its cause may break the next service too.

@@ -18,6 +18,7 @@ use super::{
     shared::{
         application, fleet_level,
         follow::{IfDown, report_and_follow},
+        overlap,
     },
     stale_exit_code,
 };
@@ -208,6 +209,9 @@ impl Change {
         request: v1::ChangeSecretsRequest,
     ) -> Result<Self, Failure> {
         let services = services(context, target.of, true).await?;
+        if !request.stage && !request.discard_staged {
+            overlap::confirm_restart(context, verb, &services).await?;
+        }
         let request = v1::ChangeSecretsRequest {
             service: services[0].to_string(),
             also: services[1..].iter().map(ToString::to_string).collect(),

@@ -43,13 +43,14 @@ use crate::{
             proposers::{check_proposer, is_restore_by_member},
             signed_calls,
         },
-        public::{answers::service_name, dropped_folders, host_checks},
+        public::{answers::service_name, host_checks},
     },
     membership::{
         forming::request::FormingRequest,
         handle::Membership,
         recovery::{outdated_voter, survey},
     },
+    status::dropped_folders,
 };
 use host::clock;
 

@@ -19,10 +19,11 @@ use model::{Release, ServiceName, secrets::list};
 use tokio::{task::spawn_blocking, time::timeout};
 use tonic::Status;
 
-use super::{answers::service_name, dispatch::Dispatcher, dropped_folders};
+use super::{answers::service_name, dispatch::Dispatcher};
 use crate::{
     cluster::link::{Link, VERSION},
     context::Context,
+    status::dropped_folders,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,7 +35,7 @@ type Answers = BTreeMap<String, v1::CheckDefinitionResponse>;
 
 #[derive(Default)]
 pub(super) struct Warnings {
-    /// Persistent data that the release would leave behind.
+    /// Persistent data that the release would leave behind, or use from two processes.
     pub(super) data: Vec<String>,
     /// Warnings about host settings that override or otherwise affect the settings in the release.
     settings: Vec<String>,
@@ -138,7 +139,10 @@ impl Dispatcher {
         refuse_obstacles(service, &answers)?;
         let job_changes = v1::Release::from(release.clone())
             .job_changes(status.completed.as_ref(), service.as_str());
-        let data = dropped_folders::warnings_for(link, service, status, release).await;
+        let is_deployed = status.completed.as_ref().is_some_and(|it| it.id == release.id.as_str());
+        let overlap = status.overlap_warning(release, request.beside);
+        let mut data = dropped_folders::warnings_for(link, service, status, release).await;
+        data.extend(overlap.filter(|_| !is_deployed && !push.options.downtime));
         Ok((Warnings { data, job_changes, settings }, answers))
     }
 }

@@ -3,7 +3,6 @@
 pub(crate) mod answers;
 pub(crate) mod bans;
 pub(crate) mod dispatch;
-pub(crate) mod dropped_folders;
 pub(crate) mod dry_run;
 pub(crate) mod forming_status;
 pub(crate) mod forwarded;

@@ -16,7 +16,7 @@ use super::{
     routing::Client,
     started::push_response,
 };
-use crate::{distribution::tracker::Peer, grpc::auth::scope};
+use crate::{distribution::tracker::Peer, grpc::auth::scope, status::dropped_folders};
 
 impl Dispatcher {
     pub(super) async fn start_revert(
@@ -85,6 +85,16 @@ impl Dispatcher {
         }
         plan.warnings.extend(warnings);
         Ok(())
+    }
+
+    async fn data_warnings_of(&self, service: &ServiceName, release: &Release) -> Vec<String> {
+        // An empty status means that there is no leader, so the request itself fails.
+        let status = self.status_before_proposal(Some(service)).await.services.into_iter().next();
+        let (Ok(membership), Some(status)) = (self.membership(), status) else { return Vec::new() };
+
+        let overlap = status.overlap_warning(release, None);
+        let dropped = dropped_folders::warnings_for(&membership.link, service, status, release);
+        dropped.await.into_iter().chain(overlap).collect()
     }
 
     async fn is_lost(&self, service: &ServiceName, release: &Release) -> bool {

@@ -30,6 +30,8 @@ use crate::{
     context::Context,
     distribution::Distribution,
     leader::PROPOSAL_TIMEOUT,
+    notifications::dropped_data,
+    status::fleet_status,
     tasks::Task,
 };
 
@@ -282,11 +284,13 @@ impl ChannelPoller {
         let by = Operator::new(format!("channel {channel}"), "");
         let mutation =
             Mutation::Request { service: service.clone(), by, request: Request::Follow(reading) };
+        let before = fleet_status(&self.context, &self.link).await.unwrap_or_default();
         let answer =
             self.link.propose_locally(&self.link.command(mutation), PROPOSAL_TIMEOUT).await;
         match answer {
             Ok((_, Reply::Accepted(rollout))) => {
                 info!(%service, channel, %rollout, "pushed the channel's release");
+                dropped_data::notify(&self.link, &before, rollout).await;
             }
             Ok((_, Reply::Joined(rollout))) => {
                 info!(%service, channel, %rollout, "the channel's release is already the target");

@@ -12,6 +12,7 @@ pub(super) mod host_counts;
 pub(super) mod image_source;
 pub(super) mod input;
 pub(super) mod lookup;
+pub(super) mod overlap;
 pub(super) mod reader;
 pub(super) mod run_console;
 pub(super) mod run_hosts;

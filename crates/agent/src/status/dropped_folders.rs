@@ -14,7 +14,6 @@ use host::{data::Data, sharing::Sharing};
 use model::{Release, ServiceName, secrets::list};
 use tokio::time::{Instant, timeout_at};
 
-use super::dispatch::Dispatcher;
 use crate::cluster::link::{Link, VERSION};
 
 /// Timeout for querying the hosts. A host that does not answer in time gets a warning, because it
@@ -22,25 +21,7 @@ use crate::cluster::link::{Link, VERSION};
 const TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_CALLS: usize = 32;
 
-impl Dispatcher {
-    pub(super) async fn data_warnings_of(
-        &self,
-        service: &ServiceName,
-        release: &Release,
-    ) -> Vec<String> {
-        // An empty status means that there is no leader. No warning is needed then, because the
-        // request itself fails.
-        let status = self.status_before_proposal(Some(service)).await;
-        match (self.membership(), status.services.into_iter().next()) {
-            (Ok(membership), Some(status)) => {
-                warnings_for(&membership.link, service, status, release).await
-            }
-            _ => Vec::new(),
-        }
-    }
-}
-
-pub(super) async fn warnings_for(
+pub(crate) async fn warnings_for(
     link: &Link,
     service: &ServiceName,
     status: v1::ServiceStatus,
@@ -111,8 +92,8 @@ pub(super) async fn warnings_for(
             return format!("with container = {{}}, {service} loses what it writes to {name} at each start");
         }
         format!(
-            "{name} of {service} becomes writable, so each release starts without its files. Hosts that have had the \
-             persistent folder keep what is written there; new hosts delete it with the release"
+            "{name} of {service} becomes writable, so each release starts without its files. Hosts keep what is \
+             written there, in data/{service}/.deployinator-writable"
         )
     });
     hosts

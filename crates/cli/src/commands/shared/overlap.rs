@@ -1,0 +1,25 @@
+//! Confirms a restart during which two processes use one persistent folder.
+
+use model::{Release, ServiceName};
+
+use super::confirm;
+use crate::{commands::Context, failure::Failure, render};
+
+pub(crate) async fn confirm_restart(
+    context: &Context,
+    action: &str,
+    services: &[ServiceName],
+) -> Result<(), Failure> {
+    let mut has_warned = false;
+    for service in services {
+        if let Some(status) = context.try_status(service).await
+            && let Some(Ok(release)) = status.completed.clone().map(Release::try_from)
+            && let Some(warning) = status.overlap_warning(&release, None)
+        {
+            render::warn(&warning);
+            has_warned = true;
+        }
+    }
+
+    if has_warned && confirm::may_ask() { confirm::prompt(action) } else { Ok(()) }
+}
