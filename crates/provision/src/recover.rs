@@ -3,6 +3,7 @@
 
 mod majority;
 mod plan;
+mod planner;
 mod rebuild;
 mod steps;
 mod survey;
