@@ -6,6 +6,7 @@
 
 mod addresses;
 mod checks;
+mod data;
 mod fronts;
 mod openings;
 pub(super) mod pace;
@@ -66,6 +67,8 @@ pub(super) struct Plan {
     pub(super) without_front: BTreeSet<ServiceName>,
     /// Warnings about choices that the user may not expect, and that are hard to change later.
     pub(super) warnings_to_confirm: Vec<String>,
+    /// The summary's lines about new hosts that stand by.
+    pub(super) standby_notes: Vec<String>,
 }
 
 /// The results of testing an earlier plan on the hosts.
@@ -214,6 +217,7 @@ impl Planner<'_> {
             .filter_map(|it| self.unused_network(&it.host, it.settings.agent.advertise));
         let warnings_to_confirm = networks
             .chain(self.inherited_services_warning(&hosts))
+            .chain(self.empty_folder_warnings(&hosts))
             .chain(self.sites.iter().flat_map(|it| it.warnings.clone()))
             .chain(self.site_losses(&fronts))
             .chain(edits::interruptions(&hosts.iter().map(HostPlan::edit).collect::<Vec<_>>()))
@@ -223,6 +227,7 @@ impl Planner<'_> {
             fronts,
             without_front,
             warnings_to_confirm,
+            standby_notes: self.standby_notes(&hosts),
             fast: self.fast_services(&hosts)?,
             probation: self.new_services(&hosts),
             hosts,

@@ -36,7 +36,7 @@ impl Summary {
 pub(super) fn dry_run(
     local: &LocalState,
     args: &Setup,
-    Plan { hosts: plans, fronts, fast, probation, .. }: &Plan,
+    Plan { hosts: plans, fronts, fast, probation, standby_notes, .. }: &Plan,
 ) -> Summary {
     let mut summary = Summary { services: services(plans), ..Summary::default() }
         .line(format!("plan for fleet {}", local.fleet));
@@ -63,6 +63,7 @@ pub(super) fn dry_run(
             .details
             .extend(rules.chain(caddy).chain(steps(plan)).map(|step| format!("  {step}")));
     }
+    summary.details.extend_from_slice(standby_notes);
     summary.details.extend(fast.iter().map(|name| {
         let extra = if probation.contains(name) { " and a probation" } else { "" };
         format!("add fast rollouts{extra} to the policy of {name}")
@@ -174,6 +175,7 @@ pub(super) fn ready(
     let mut summary =
         Summary::default().line(format!("fleet {} is ready: {}", local.fleet, hosts.join(", ")));
     summary.details.extend(sites);
+    summary.details.extend_from_slice(&plan.standby_notes);
     if plans.iter().any(|plan| plan.host.is_new()) {
         summary = summary
             .line(format!("the hosts' certificates are valid for {CERTIFICATE_DAYS} days; to renew them: `deployinator ca renew`"))

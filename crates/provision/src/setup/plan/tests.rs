@@ -4,6 +4,7 @@ use clap::Parser;
 use super::*;
 use crate::{facts::Facts, programs::Build, setup::from_file};
 
+mod data;
 mod fronts;
 mod network;
 mod record;
