@@ -6,6 +6,7 @@
 pub mod access_log;
 mod adapted;
 mod features;
+mod hold;
 pub mod reload;
 
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use model::ServiceName;
 use serde::{Deserialize, Serialize};
 
-pub use self::{adapted::Adapted, features::Features};
+pub use self::{adapted::Adapted, features::Features, hold::Hold};
 use crate::{
     Report,
     facts::{decode_hex, version_number},

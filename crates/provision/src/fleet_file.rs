@@ -22,7 +22,10 @@ use serde::Deserialize;
 use toml::{Spanned, Table, de::DeTable};
 
 pub use self::export::export;
-use crate::options::{Destination, Domain, TrustedProxy};
+use crate::{
+    caddy::Hold,
+    options::{Destination, Domain, TrustedProxy},
+};
 
 /// The path of a file below the fleet file's folder.
 pub(crate) type Attachment = Spanned<PathBuf>;
@@ -82,6 +85,7 @@ pub(crate) struct SiteTable {
     pub(crate) trusted_proxy: Option<Vec<TrustedProxy>>,
     pub(crate) compress: Option<bool>,
     pub(crate) access_log: Option<bool>,
+    pub(crate) hold: Option<Hold>,
     pub(crate) acme_directory: Option<String>,
     pub(crate) acme_root: Option<Attachment>,
     pub(crate) directives: Option<Attachment>,

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use model::{HostId, ServiceName};
 use serde::{Deserialize, Serialize};
 
-use crate::caddy::Site;
+use crate::caddy::{Hold, Site};
 
 /// Options of the commands that reach hosts by SSH.
 #[derive(Debug, Clone, Default, Args)]
@@ -190,6 +190,10 @@ pub struct FeatureArgs {
     /// File with your own Caddy directives for the site. Caddy checks it, and the site keeps it.
     #[arg(long, value_name = "FILE")]
     pub directives: Option<PathBuf>,
+    /// How long a request waits while no host serves, from 3s (the default) to 10m. With this
+    /// option, not even a GET is repeated once it has reached the service.
+    #[arg(long, value_name = "DURATION")]
+    pub hold: Option<Hold>,
     /// Turn off an option of the site. Can be repeated.
     #[arg(long, value_name = "OPTION", value_delimiter = ',')]
     pub disable: Vec<Feature>,
@@ -207,6 +211,7 @@ impl FeatureArgs {
             Feature::AccessLog => self.access_log,
             Feature::TrustedProxy => !self.trusted_proxies.is_empty(),
             Feature::Directives => self.directives.is_some(),
+            Feature::Hold => self.hold.is_some(),
         }
     }
 }
@@ -218,6 +223,7 @@ pub enum Feature {
     AccessLog,
     TrustedProxy,
     Directives,
+    Hold,
 }
 
 /// A proxy that appends the visitor's address to `X-Forwarded-For`.

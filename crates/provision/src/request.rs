@@ -112,7 +112,10 @@ pub enum Request<'a> {
         timeout: Duration,
         domain: &'a Domain,
     },
-    AwaitService(&'a Domain),
+    AwaitService {
+        domain: &'a Domain,
+        has_hold: bool,
+    },
     /// Waits until a check responder answers.
     AwaitResponder(SocketAddr),
     /// Reports the addresses that refuse a connection, and those that cannot be reached.
@@ -220,7 +223,9 @@ impl<'a> Request<'a> {
             Self::AwaitCertificate { since, timeout, domain } => {
                 line("await-certificate", &format!("{since} {} {domain}", timeout.as_secs()))
             }
-            Self::AwaitService(domain) => line("await-service", &domain.to_string()),
+            Self::AwaitService { domain, has_hold } => {
+                line("await-service", &format!("{domain} {has_hold}"))
+            }
             Self::AwaitResponder(address) => {
                 line("reach", &format!("{} {}", address.ip(), address.port()))
             }

@@ -183,6 +183,11 @@ impl Session {
                 Some("replace or delete that file"),
             )
         })?;
+        if facts.record.is_none() && report.get("record").is_some_and(|text| !text.is_empty()) {
+            self.warn_once(&format!(
+                "{ssh}: its record.json is damaged, and is ignored. Saving the fleet's record replaces it"
+            ));
+        }
         facts.saved_as = self.local.fleets.owner_of(&facts, self.local.fleet.as_str());
 
         // Save a new `--ssh-config` only now that a login with it has succeeded.

@@ -160,12 +160,14 @@ pub async fn update(session: &mut Session, operator: &str) -> Result<Vec<String>
 }
 
 /// Whether Caddy's files lag behind the hosts', as after an interrupted command.
-pub async fn is_update_due(session: &Session) -> bool {
+pub async fn is_update_due(session: &Session) -> Result<bool, Failure> {
     let mut args = Setup::default();
     let inputs = Inputs::gather(session, &mut args, None).await;
-    inputs
-        .and_then(|it| it.plan(session, &args))
-        .is_ok_and(|plan| plan.fronts.iter().any(https::Front::will_reload))
+    let plan = inputs.and_then(|it| it.plan(session, &args)).map_err(|failure| {
+        let text = format!("cannot check that Caddy is up to date: {}", failure.text);
+        Failure::new(Exit::Failed, text, Some("fix the cause; then run `deployinator setup`"))
+    })?;
+    Ok(plan.fronts.iter().any(https::Front::will_reload))
 }
 
 /// Like [`update`], and deletes the sites of the `removed` services.
@@ -470,7 +472,7 @@ fn inspect_all(session: &Session, args: &Setup) -> Result<Vec<Host>, Failure> {
     // Without the hosts that a colleague has added, Caddy would lose them.
     let ca = session.local.ca_certificate()?;
     let stored = FleetRecord::choose(
-        record::spare(&session.local)?,
+        record::spare(session)?,
         &hosts
             .iter()
             .filter(|it| !it.is_new() && !it.is_foreign(ca.as_deref()))

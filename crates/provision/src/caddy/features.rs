@@ -3,7 +3,7 @@
 use api::{Exit, Failure};
 use serde::{Deserialize, Serialize};
 
-use super::Site;
+use super::{Hold, Site};
 use crate::{
     join,
     options::{Domain, Feature, FeatureArgs, TrustedProxy},
@@ -20,6 +20,9 @@ pub struct Features {
     pub has_access_log: bool,
     pub trusted_proxies: Vec<TrustedProxy>,
     pub has_directives: bool,
+    /// Omitted if unset, because a changed site file would reload Caddy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Hold>,
 }
 
 impl Features {
@@ -72,6 +75,9 @@ impl Site {
         if changes(Feature::Directives) {
             features.has_directives = args.directives.is_some();
         }
+        if changes(Feature::Hold) {
+            features.hold = args.hold;
+        }
         features.redirects.retain(|domain| self.domains.contains(domain));
         if self.served_domains().next().is_none() {
             let text = format!("every domain of {} would redirect", self.service);
@@ -104,6 +110,7 @@ impl Site {
         let proxies = features.trusted_proxies.iter().cloned().map(String::from);
         parts.extend(proxies.map(|proxy| format!("the trusted proxy {proxy}")));
         parts.extend(features.has_directives.then(|| "your directives".to_owned()));
+        parts.extend(features.hold.map(|hold| format!("a hold of {hold}")));
         (!parts.is_empty()).then(|| format!("the site of {} has {}", self.service, join(parts)))
     }
 }

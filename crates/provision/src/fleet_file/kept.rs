@@ -91,6 +91,11 @@ fn kept_in_site(name: &str, current: &SiteTable, own: Option<&SiteTable>) -> Vec
             "front host {host}: `deployinator setup --service {name} --no-front {host}`"
         ));
     }
+    if current.hold.is_some() && own.hold.is_none() {
+        lines.push(format!(
+            "the hold of {name}: `deployinator setup --service {name} --disable hold`"
+        ));
+    }
     if current.directives.is_some() && own.directives.is_none() {
         lines.push(format!(
             "the directives of {name}: `deployinator setup --service {name} --disable directives`"

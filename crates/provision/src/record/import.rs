@@ -126,6 +126,8 @@ fn import_site(
     // An older command line recreates a lost site without its directives.
     site.options.features.has_directives |=
         is_stranger(&site) && stored.options.features.has_directives;
+    // It also drops the hold whenever it writes the site.
+    site.options.features.hold = site.options.features.hold.or(stored.options.features.hold);
     site.directives = site.directives.or(stored.directives);
     site.acme_root = site.acme_root.or(stored.acme_root).filter(|_| site.options.has_acme_root);
 

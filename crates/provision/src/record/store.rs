@@ -21,10 +21,11 @@ use crate::{
     edits::Edit,
     facts::Host,
     files::{self, ConfigFiles},
-    local::{LocalState, failed},
+    local::failed,
 };
 
 pub const SPARE_FILE: &str = "record.json";
+const DAMAGED_FILE: &str = "record.damaged.json";
 const HOST_PATH: &str = "/var/lib/deployinator/record.json";
 const VERSION: u64 = 1;
 /// Begins the claim of a command that has not finished.
@@ -37,17 +38,25 @@ pub(crate) fn is_withheld(text: &str) -> bool {
 }
 
 /// The record as this machine last saved it.
-pub fn spare(local: &LocalState) -> Result<Option<FleetRecord>, Failure> {
-    let file = local.folder.join(SPARE_FILE);
+pub fn spare(session: &Session) -> Result<Option<FleetRecord>, Failure> {
+    let file = session.local.folder.join(SPARE_FILE);
     let text = match fs::read_to_string(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.map_err(failed("read", &file))?,
     };
-    FleetRecord::decode(&text).map_err(|cause| Failure::new(Exit::Rejected, cause, None))
+    let record =
+        FleetRecord::decode(&text).map_err(|cause| Failure::new(Exit::Rejected, cause, None))?;
+    if record.is_none() {
+        session.warn_once(&format!(
+            "{} is damaged, and is ignored. Saving the fleet's record renames it to {DAMAGED_FILE}",
+            file.display()
+        ));
+    }
+    Ok(record)
 }
 
 impl FleetRecord {
-    /// A damaged copy counts as none, and the next command replaces it.
+    /// A damaged copy counts as none, so that it cannot block a recovery. The caller warns of it.
     pub(crate) fn decode(text: &str) -> Result<Option<Self>, String> {
         let stored: Value = serde_json::from_str(text).unwrap_or_default();
         if stored["version"].as_u64() > Some(VERSION) {
@@ -65,7 +74,7 @@ impl FleetRecord {
         Ok(is_valid.then_some(record))
     }
 
-    fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         json!({ "version": VERSION, "record": self }).to_string()
     }
 
@@ -173,7 +182,7 @@ impl Transaction {
             hosts.iter().filter(|it| !it.is_new() && !it.is_foreign(ca.as_deref())).collect();
         let mut voters = members.clone();
         voters.retain(|host| session.members.is_err() || session.is_member(&host.name()));
-        let mut stored = FleetRecord::choose(spare(&session.local)?, &voters);
+        let mut stored = FleetRecord::choose(spare(session)?, &voters);
         for host in voters {
             if let Some(copy) = host.facts.record.as_ref().filter(|it| it.serial > stored.serial) {
                 session.warn_once(&format!(
@@ -277,8 +286,10 @@ impl Transaction {
         record: &FleetRecord,
         is_final: bool,
     ) -> Result<(), Failure> {
-        let sites = record.served_sites().map(|it| (&it.options.service, &it.options.domains));
-        let domains = json!(sites.collect::<BTreeMap<_, _>>()).to_string();
+        let sites = record.served_sites().map(|it| &it.options).map(|site| {
+            (&site.service, json!({ "domains": site.domains, "hold": site.features.hold }))
+        });
+        let sites = json!(sites.collect::<BTreeMap<_, _>>()).to_string();
         // The final claim stops a command that inspected the hosts while this one changed them.
         let claim = format!(
             "{}{:x}",
@@ -293,7 +304,7 @@ impl Transaction {
             let mut requests = vec![Request::Claim(&claim)];
             // The agent creates its state directory.
             if is_final || (host.facts.has_state && host.facts.record.as_ref() != Some(&copy)) {
-                for (path, content) in [(sites_path, &domains), (HOST_PATH.to_owned(), &text)] {
+                for (path, content) in [(sites_path, &sites), (HOST_PATH.to_owned(), &text)] {
                     requests.push(Request::Write {
                         path,
                         mode: PRIVATE,
@@ -313,6 +324,10 @@ impl Transaction {
         }
 
         let file = session.local.folder.join(SPARE_FILE);
+        if file.exists() && spare(session)?.is_none() {
+            fs::rename(&file, file.with_file_name(DAMAGED_FILE))
+                .map_err(failed("rename", &file))?;
+        }
         atomicfile::replace(&file, record.encode().as_bytes(), PRIVATE)
             .map_err(failed("write", &file))
     }

@@ -129,6 +129,7 @@ impl SiteRecord {
             ("trusted_proxy", list(features.trusted_proxies.iter().cloned().map(String::from))),
             ("compress", Some(features.compresses.into())),
             ("access_log", Some(features.has_access_log.into())),
+            ("hold", features.hold.map(|hold| hold.to_string().into())),
             ("acme_directory", self.options.acme_directory.clone().map(Value::from)),
         ];
         entries.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()

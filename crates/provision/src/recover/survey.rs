@@ -235,7 +235,7 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
         let hosts = survey.hosts.iter().map(|it| &it.host).filter(|it| !it.is_new());
         let trusted =
             hosts.filter(|it| survey.ca.is_none() || !it.is_foreign(survey.ca.as_deref()));
-        survey.record = FleetRecord::choose(record::spare(local)?, &trusted.collect::<Vec<_>>());
+        survey.record = FleetRecord::choose(record::spare(session)?, &trusted.collect::<Vec<_>>());
         for known in survey.record.hosts.clone() {
             survey.add(session, &known.name, &known.ssh)?;
         }

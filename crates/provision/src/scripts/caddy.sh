@@ -145,13 +145,20 @@ uninstall_caddy() {
     remove_tree "$sites" "$caddyfile"
 }
 
-request_site() {
-    printf 'HEAD / HTTP/1.0\r\nHost: %s\r\n\r\n' "$1" |
-        timeout 10 openssl s_client -connect 127.0.0.1:443 -servername "$1" -ign_eof 2> /dev/null || true
+# connect_to_site DOMAIN [OPTION]
+connect_to_site() {
+    timeout 10 openssl s_client -connect 127.0.0.1:443 -servername "$@" 2> /dev/null
+}
+
+# is_site_down DOMAIN HAS_HOLD: a hold can delay the maintenance page beyond the timeout.
+is_site_down() {
+    response=$(printf 'HEAD / HTTP/1.0\r\nHost: %s\r\n\r\n' "$1" | connect_to_site "$1" -ign_eof) ||
+        if [ $? = 124 ] && [ "$2" = true ]; then return 0; fi
+    printf '%s\n' "$response" | grep -qi '^deployinator-maintenance:'
 }
 
 report_certificate() {
-    certificate=$(request_site "$1" | openssl x509 -noout -issuer -enddate -checkend 0 2> /dev/null) || return 1
+    certificate=$(connect_to_site "$1" < /dev/null | openssl x509 -noout -issuer -enddate -checkend 0 2> /dev/null) || return 1
     report issuer "$(printf '%s\n' "$certificate" | sed -n 's/^issuer= *//p')"
     report expiry "$(printf '%s\n' "$certificate" | sed -n 's/^notAfter=//p')"
 }
@@ -190,10 +197,10 @@ await_certificate() {
     done
 }
 
-# await_service DOMAIN: waits until Caddy no longer answers with the maintenance page.
+# await_service DOMAIN HAS_HOLD: waits until Caddy no longer answers with the maintenance page.
 await_service() {
     deadline=$(($(date +%s) + 30))
-    while request_site "$1" | grep -qi '^deployinator-maintenance:'; do
+    while is_site_down "$1" "$2"; do
         [ "$(date +%s)" -lt "$deadline" ] || { report maintenance && return; }
         sleep 1
     done

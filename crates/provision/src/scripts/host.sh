@@ -270,7 +270,7 @@ while read -r request argument; do
         caddy-reloaded) remove_unused_logs && rm -f "$pending.caddy" ;;
         uninstall-caddy) uninstall_caddy ;;
         await-certificate) await_certificate $argument ;;
-        await-service) await_service "$argument" ;;
+        await-service) await_service $argument ;;
         reach) reach $argument ;;
         connect) connect $argument ;;
         listen) listen $argument ;;

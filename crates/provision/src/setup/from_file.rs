@@ -162,6 +162,7 @@ fn site_request(
     features.trusted_proxies = site.trusted_proxy.clone().unwrap_or_default();
     features.compress = site.compress == Some(true);
     features.access_log = site.access_log == Some(true);
+    features.hold = site.hold;
     features.directives = site.directives.clone().map(Attachment::into_inner);
     for (feature, is_stated) in [
         (Feature::Redirect, site.redirect.is_some()),

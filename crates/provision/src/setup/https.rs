@@ -312,13 +312,14 @@ async fn await_service(session: &Session, front: &Host, site: &FrontSite) -> Res
     let is_serving = status
         .hosts
         .iter()
+        .filter(|host| !host.stands_by)
         .any(|host| host.current.is_some() && host.availability() == Availability::In);
     let Some(domain) =
         site.site.served_domains().next().filter(|_| is_serving && status.stopped.is_none())
     else {
         return Ok(());
     };
-    let requests = [Request::AwaitService(domain)];
+    let requests = [Request::AwaitService { domain, has_hold: site.site.features.hold.is_some() }];
     if session.run(&front.ssh, "request the site", &requests)?.get("maintenance").is_none() {
         return Ok(());
     }

@@ -60,9 +60,10 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
     differences.iter().for_each(|line| session.progress(line));
     transaction.apply(&session, &edits).await?;
 
+    let has_site = transaction.record.services.values().any(|it| it.active_site().is_some());
     let changes_site = match edits.iter().any(|edit| edit.host.facts.files != edit.after) {
         true => edits.iter().any(|edit| !edit.changed_sites().is_empty()),
-        false => provision::setup::is_update_due(&session).await,
+        false => has_site && provision::setup::is_update_due(&session).await?,
     };
     let closed_ports = match changes_site {
         true => provision::setup::update(&mut session, &operator_name(None)).await?,

@@ -3,7 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::{Backend, FrontSite, features};
-use crate::{caddy::SITES_DIR, join};
+use crate::{
+    caddy::{Hold, SITES_DIR},
+    join,
+};
 
 /// Without buffering, Caddy 2.6 closes a request's body when a host refuses the connection, and
 /// cannot try another host. Later versions need it too: they can cut off a response that arrives
@@ -22,6 +25,16 @@ const PASS_REFUSALS: &str = "\t\t@failed expression `{http.error.status_code} >=
 \t\t@refused expression `{http.error.status_code} < 500`
 \t\trespond @refused \"{http.error.status_text}\" {http.error.status_code}
 ";
+
+/// Lets any request wait as long as no host was tried. By itself, Caddy 2.6 holds only GETs. A
+/// refused connection is always retried.
+const RETRY_UNSENT: &str = "\t\tlb_retry_match {
+\t\t\texpression `{http.reverse_proxy.upstream.hostport} == null`
+\t\t}
+";
+
+/// Caddy's default, which any other matcher turns off.
+const RETRY_GETS: &str = "\t\tlb_retry_match {\n\t\t\tmethod GET\n\t\t}\n";
 
 /// `is_recent` is whether Caddy is 2.9 or later.
 pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
@@ -59,7 +72,7 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
         first_line = site.site.first_line(),
         domains = join(&site.site.domains),
         features = features::in_site(site, is_recent),
-        proxy = proxy(&site.backends, features::in_proxy(&site.site), is_recent),
+        proxy = proxy(site, is_recent),
         host = features::lower_case_host(&site.site, "\t\t"),
         page = site.site.page_file(),
     )
@@ -73,11 +86,12 @@ pub(super) fn is_equivalent(old: &str, new: &str) -> bool {
     let is_essential = |line: &&str| {
         !line.starts_with("@failed") && !REFINEMENTS.iter().any(|it| line.starts_with(it))
     };
-    let [old, new] = [old, new].map(|text| text.lines().map(str::trim).filter(is_essential));
+    let texts = [old, new].map(|text| text.replace(RETRY_UNSENT, "").replace(RETRY_GETS, ""));
+    let [old, new] = texts.each_ref().map(|text| text.lines().map(str::trim).filter(is_essential));
     old.eq(new)
 }
 
-fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
+fn proxy(FrontSite { site, backends, .. }: &FrontSite, is_recent: bool) -> String {
     let Some(Backend { check, .. }) = backends.first() else { return "\terror 503".to_owned() };
     let mut upstreams = Vec::new();
     let mut names = Vec::new();
@@ -106,6 +120,15 @@ fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
             names.join(" ")
         )
     };
+
+    // During a long hold, a GET that crashes the service would crash it again after each restart.
+    // Go's HTTP client also repeats a GET by itself, if it fails on a reused connection.
+    let (hold, retry_gets, keepalive) = match site.features.hold {
+        Some(hold) => (hold, "", "off"),
+        None => (Hold::DEFAULT, RETRY_GETS, "1s"),
+    };
+    let headers = features::in_proxy(site);
+
     // `keepalive` is short because idle connections would prolong each drain. `dial_timeout` is
     // shorter than `lb_try_duration`, which leaves time to try another host.
     format!(
@@ -113,10 +136,10 @@ fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
 		health_uri /
 		health_port {}
 		health_interval {}ms
-{health_options}{headers}		lb_try_duration 3s
-		transport http {{
+{health_options}{headers}		lb_try_duration {hold}
+{RETRY_UNSENT}{retry_gets}		transport http {{
 			dial_timeout 1s
-			keepalive 1s
+			keepalive {keepalive}
 		}}
 	}}",
         upstreams.join(" "),

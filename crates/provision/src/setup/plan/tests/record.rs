@@ -300,3 +300,37 @@ fn removed_site_and_overwritten_edit_are_announced() {
     *site = site.replace("\thandle_errors", "\theader X-Own yes\n\thandle_errors");
     assert!(warnings(&fleet, "").contains("loses your `header`"));
 }
+
+fn file_with_hold(hold: &str) -> String {
+    FILE.replace("directives =", &format!("hold = {hold:?}, directives ="))
+}
+
+#[test]
+fn hold_is_exported_and_kept() {
+    let mut fleet = Fleet::from_file(&file_with_hold("1m"));
+    let export = fleet.record.to_fleet_file("");
+    assert!(export.contains(r#"hold = "60s""#), "{export}");
+    assert_unchanged(&fleet.plan_file(FILE).unwrap());
+    assert!(read(FILE).unwrap().kept(&fleet.record).concat().contains("--disable hold"));
+
+    for hold in ["", "30", "2s", "11m", "3500ms"] {
+        assert!(read(&file_with_hold(hold)).is_err_and(|it| it.text.contains("3s to 10m")));
+    }
+}
+
+#[test]
+fn file_that_adds_a_host_warns_of_empty_folders() {
+    let mut fleet = Fleet::from_file(FILE);
+    fleet.status.services = vec![data::web_status(None)];
+    let file = FILE.replace(r#"hosts = ["h1"]"#, r#"hosts = ["h1", "h2"]"#);
+    assert!(fleet.plan_file(&file).unwrap().warnings_to_confirm.concat().contains("pages"));
+}
+
+/// Hosts keep such files, so a new field needs a default, and none may be renamed.
+#[test]
+fn stored_record_keeps_its_format() {
+    let golden = include_str!("record.golden.json");
+    let record = FleetRecord::decode(golden).unwrap().expect("the record is readable");
+    let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
+    assert_eq!(parse(&record.encode()), parse(golden));
+}

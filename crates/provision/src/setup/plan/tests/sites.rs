@@ -338,3 +338,28 @@ fn contradictory_features_are_refused() {
     fleet.assert_refused("--service web --compress --disable compress", "also sets");
     Fleet::running(1).assert_refused("--service web --compress", "web has no domain");
 }
+
+#[test]
+fn retry_matchers_wait_for_a_reload_or_a_hold() {
+    let mut fleet = fleet_with_site(2, "2.6.2");
+    let current = site(&fleet).to_owned();
+    let matchers = current.find("lb_retry_match").unwrap()..current.find("transport http").unwrap();
+    fleet.hosts[0].facts.caddy.files.get_mut("web.caddy").unwrap().replace_range(matchers, "");
+    assert!(!fleet.whole_plan(SHOP).unwrap().fronts[0].will_reload());
+
+    fleet.apply_with("--service web --hold 3s");
+    assert_eq!(site(&fleet).matches("lb_retry_match").count(), 1);
+    fleet.apply_with("--service web --disable hold");
+    fleet.apply_with(SHOP);
+    assert_eq!(site(&fleet), current);
+}
+
+#[test]
+fn hold_returns_after_an_older_setup_drops_it() {
+    let mut fleet = fleet_with_site(2, "2.6.2");
+    let without_hold = fleet.hosts[0].facts.caddy.files.clone();
+    fleet.apply_with("--service web --hold 90s");
+    fleet.hosts[0].facts.caddy.files = without_hold;
+    fleet.apply_with("");
+    assert!(site(&fleet).contains("lb_try_duration 90s"));
+}
