@@ -13,6 +13,7 @@ mod checks;
 mod cluster;
 mod completions;
 mod contract;
+mod data;
 mod events;
 mod explain;
 mod fleets;
@@ -62,6 +63,7 @@ pub(crate) use self::{
     cluster::*,
     completions::*,
     contract::*,
+    data::*,
     events::*,
     explain::*,
     fleets::*,
@@ -214,6 +216,9 @@ pub(crate) enum Command {
     Start(Start),
     /// Remove a service from some hosts, or from the fleet.
     Remove(Remove),
+    /// Save, restore or move the persistent folders of a service.
+    #[command(subcommand)]
+    Data(Data),
     /// Pause a rollout; hosts that are being updated finish first.
     Pause(RolloutControl),
     /// Resume a paused or halted rollout.

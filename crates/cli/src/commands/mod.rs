@@ -7,6 +7,7 @@ mod ca;
 mod cluster;
 mod completions;
 mod contract;
+mod data;
 mod events;
 mod explain;
 mod fleets;
@@ -143,6 +144,7 @@ async fn dispatch(
         Command::Stop(args) => stop::run(context, args).await,
         Command::Start(args) => start::run(context, args).await,
         Command::Remove(args) => remove::run(context, &args).await,
+        Command::Data(args) => Box::pin(data::run(context, args)).await,
         Command::Watch(args) => watch::run(context, args).await,
         Command::Status(args) => status::run(context, args).await,
         Command::Ui(args) => ui::run(context, &args, common).await,

@@ -18,7 +18,7 @@ use self::{over_ssh::ManagedHosts, plan::Plan};
 use super::{
     Context, operator_name,
     shared::{
-        confirm, scratch, session,
+        confirm, host_data, scratch, session,
         wait::{self, Pending},
     },
 };
@@ -34,6 +34,8 @@ const SIGNAL_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(context: &mut Context, args: &Remove) -> Result<u8, Failure> {
     let plan = Plan::make(context, args).await?;
+    let leaves = |service: &str, host: &str| plan.has_service(service) && plan.has_host(host);
+    host_data::warn_of_only_copies(context, &plan.status, leaves).await;
     let mut effects = plan.effects.clone();
     let mut managed = ManagedHosts::inspect(context, &plan).await.map_err(unchanged)?;
     match &managed {

@@ -22,6 +22,13 @@ impl ProgressMeter {
         Self { on_terminal: std::io::stderr().is_terminal(), last_update: Instant::now() }
     }
 
+    /// Erases the meter's line, before other output.
+    pub(crate) fn clear() {
+        if std::io::stderr().is_terminal() {
+            write("\r\x1b[K");
+        }
+    }
+
     /// Shows byte progress after a `verb` such as "uploaded".
     pub(crate) fn show(&mut self, verb: &str, progress: StageProgress) {
         let bar = if self.on_terminal { bar(progress) } else { String::new() };
@@ -43,9 +50,7 @@ impl ProgressMeter {
 
 impl Drop for ProgressMeter {
     fn drop(&mut self) {
-        if self.on_terminal {
-            write("\r\x1b[K");
-        }
+        Self::clear();
     }
 }
 

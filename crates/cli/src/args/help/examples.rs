@@ -60,6 +60,9 @@ schema show web
 schema set --backup 41 --service web --reason "restored"
 stop web --reason "database maintenance" --wait
 start web --wait
+data save web --to web.tar
+data restore web --from web.tar
+data move web --to h2
 hosts list
 hosts drain h2 --wait
 hosts admit h2 --wait

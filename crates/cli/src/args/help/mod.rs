@@ -32,7 +32,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Change the database", &["migration", "contract", "schema"]),
     (
         "Maintain services and hosts",
-        &["stop", "start", "remove", "hosts", "system", "recover", "cluster"],
+        &["stop", "start", "remove", "data", "hosts", "system", "recover", "cluster"],
     ),
     ("Manage access", &["fleets", "whoami", "people", "ca", "ban"]),
     ("Shell integration", &["completions", "man"]),

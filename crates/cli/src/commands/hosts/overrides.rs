@@ -11,7 +11,7 @@ use crate::{
     args::{HostExclude, RemoveHost},
     commands::{
         Context,
-        shared::{confirm::Override, secrets, session},
+        shared::{confirm::Override, host_data, secrets, session},
     },
     failure::Failure,
     render::Done,
@@ -65,6 +65,7 @@ fn effect_on_claim(status: &StatusResponse, host: &HostId) -> String {
 pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8, Failure> {
     let RemoveHost { host, confirmation } = args;
     let status = context.client.status(None).await.unwrap_or_default();
+    host_data::warn_of_only_copies(context, &status, |_, it| it == host.as_str()).await;
     // A host without a service can be removed as well.
     let mut current_state = declared_services(&status, &host, None, true)
         .map(|(_, current_state)| current_state)

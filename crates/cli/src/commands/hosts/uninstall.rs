@@ -20,7 +20,7 @@ use crate::{
     commands::{
         Context, operator_name,
         shared::{
-            confirm, session,
+            confirm, host_data, session,
             wait::{self, Goal},
         },
     },
@@ -37,6 +37,13 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
     context.client = session.client.clone();
     let Plan { targets, is_whole_fleet, unreached, effects } =
         plan::plan(&session, args).await.map_err(unchanged)?;
+    if session.members.is_ok() {
+        let status = context.client.status(None).await.unwrap_or_default();
+        let leaves = |_: &str, host: &str| {
+            targets.iter().any(|it| it.is_current && it.name.as_str() == host)
+        };
+        host_data::warn_of_only_copies(context, &status, leaves).await;
+    }
     let fleet = session.local.fleet.clone();
     let names = join(targets.iter().map(|it| &it.name));
     let action = if is_whole_fleet {

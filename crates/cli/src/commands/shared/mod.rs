@@ -9,6 +9,7 @@ pub(super) mod folder;
 pub(super) mod follow;
 pub(super) mod gates;
 pub(super) mod host_counts;
+pub(super) mod host_data;
 pub(super) mod image_source;
 pub(super) mod input;
 pub(super) mod lookup;

@@ -1,0 +1,55 @@
+//! `data`: saves, restores and moves persistent folders. The agent that has a stream stops and
+//! starts the services, so an interrupted command has nothing to undo.
+
+mod location;
+mod relocate;
+mod restore;
+mod save;
+mod transfer;
+
+use api::{Exit, v1::ServiceStatus};
+
+use super::{
+    Context, check_quorum, into_service,
+    shared::{confirm, fleet_level, host_data},
+};
+use crate::{
+    args::{Data, DataArgs},
+    failure::Failure,
+};
+
+pub(super) async fn run(context: &mut Context, args: Data) -> Result<u8, Failure> {
+    match args {
+        Data::Save(args) => save::run(context, &args).await,
+        Data::Restore(args) => restore::run(context, &args).await,
+        Data::Move(args) => relocate::run(context, &args).await,
+    }
+}
+
+/// The current status of the selected service.
+async fn service(context: &Context, args: &DataArgs) -> Result<ServiceStatus, Failure> {
+    let name = context.service_where(args.service_arg.name(), host_data::has_folders).await?;
+    let status = context.client.status(Some(&name)).await?;
+    check_quorum(&status, &format!("find the data of {name}"))?;
+    fleet_level::check_at_least(model::fleet::since::DATA_HOSTS, &status, "this command")?;
+    into_service(status, &name).ok_or_else(|| {
+        refusal(format!("{name} has no host"), "list the services: `deployinator status`")
+    })
+}
+
+/// Prints the command's effect, and asks unless `--yes` is set.
+fn announce(context: &mut Context, args: &DataArgs, effect: &str) -> Result<(), Failure> {
+    if !args.yes && !confirm::can_prompt() {
+        return Err(Failure::new(Exit::Usage, effect, Some("add --yes to confirm")));
+    }
+    if args.yes {
+        context.printer.notice(effect);
+        return Ok(());
+    }
+    crate::render::warn(effect);
+    confirm::prompt("stop the service")
+}
+
+fn refusal(text: String, next: &str) -> Failure {
+    Failure::new(Exit::Rejected, text, Some(next))
+}

@@ -1,0 +1,215 @@
+//! Finds the host of a `data` command, and waits until the services run there again.
+
+use std::time::Duration;
+
+use api::{
+    Client, Exit, Operation,
+    v1::{self, HostPhase, ServiceStatus, StatusResponse},
+};
+use model::{HostId, ServiceName, fleet::Operator};
+use provision::{join, local::LocalState};
+use tokio::time::{Instant, sleep};
+
+use super::refusal;
+use crate::{
+    args::DataArgs,
+    commands::{
+        Context, operator_name,
+        shared::{
+            connection, host_data, lookup,
+            wait::{self, Goal, Pending},
+        },
+    },
+    failure::Failure,
+    render::{Done, warn},
+};
+
+/// How long a host that was just added gets to fetch the release.
+const STAGING_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The persistent folders of a service on one host.
+pub(super) struct Location {
+    pub(super) host: HostId,
+    pub(super) stands_by: bool,
+    pub(super) client: Client,
+    pub(super) target: v1::DataTarget,
+    pub(super) listing: v1::ListDataResponse,
+    /// The services that were drained on this host before the command.
+    drained: Vec<String>,
+}
+
+impl Location {
+    /// Connects to the named host, or to the only one that runs the service.
+    pub(super) async fn find(
+        context: &Context,
+        service: &ServiceStatus,
+        named: Option<&HostId>,
+    ) -> Result<Self, Failure> {
+        let found = match named {
+            Some(host) => {
+                service.host(host.as_str()).ok_or_else(|| not_a_host(context, service, host))?
+            }
+            None => only_host(service)?,
+        };
+        let (client, listing) = host_data::list(context, service, &found.host).await?;
+        if listing.folders.is_empty() && !found.stands_by {
+            let text = format!("{} has no persistent folders on {}", service.service, found.host);
+            return Err(refusal(text, "list them as persistent in deployinator.toml, and push"));
+        }
+
+        let mut services = context.client.status(None).await?.services;
+        services.retain(|it| it.host(&found.host).is_some_and(|host| host.parked.is_some()));
+        Ok(Self {
+            host: found.host.parse().map_err(|error| lookup::invalid_id(&error))?,
+            stands_by: found.stands_by,
+            client,
+            target: v1::DataTarget { service: service.service.clone(), host: found.host.clone() },
+            listing,
+            drained: services.into_iter().map(|it| it.service).collect(),
+        })
+    }
+
+    /// The services that share the folders, for messages.
+    pub(super) fn services(&self) -> String {
+        join(&self.listing.services)
+    }
+
+    /// The approximate size of an archive, or 0 if measuring takes too long.
+    pub(super) async fn size(&self) -> u64 {
+        let listing = self.list(true).await.unwrap_or_default();
+        listing.folders.iter().map(|folder| folder.bytes).sum()
+    }
+
+    async fn list(&self, measure: bool) -> Result<v1::ListDataResponse, Failure> {
+        let request = v1::ListDataRequest { target: Some(self.target.clone()), measure };
+        Ok(self.client.list_data(request).await?)
+    }
+
+    /// Fails if the host would refuse a restore, so that nothing is stopped in vain.
+    pub(super) async fn check_restorable(&mut self, context: &mut Context) -> Result<(), Failure> {
+        let deadline = Instant::now() + STAGING_TIMEOUT;
+        if self.stands_by && !self.listing.obstacle.is_empty() {
+            context.printer.pending(
+                &self.target.host,
+                &self.target.service,
+                &self.listing.obstacle,
+            );
+        }
+        while !self.listing.obstacle.is_empty() {
+            if !self.stands_by || Instant::now() >= deadline {
+                let text = format!("{} cannot take the data: {}", self.host, self.listing.obstacle);
+                return Err(refusal(text, "once that has changed, run the same command again"));
+            }
+            sleep(wait::POLL_INTERVAL).await;
+            self.listing = self.list(false).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes this host the one that has the data.
+    pub(super) async fn take_over(
+        &self,
+        context: &Context,
+        stopped: Vec<v1::DataStop>,
+    ) -> Result<(), Failure> {
+        let request = v1::MoveDataRequest {
+            service: self.target.service.clone(),
+            services: self.listing.services.clone(),
+            to: self.host.to_string(),
+            stopped,
+            by: Some(Operator::new(operator_name(None), "").into()),
+        };
+        context.client.operate(Operation::MoveData(request)).await?;
+        Ok(())
+    }
+
+    pub(super) fn done(&self, verb: &'static str, summary: String) -> Done {
+        let services: Vec<ServiceName> =
+            self.listing.services.iter().filter_map(|name| name.parse().ok()).collect();
+        Done { services, host: Some(self.host.clone()), ..Done::plain(verb) }.line(summary)
+    }
+
+    /// Prints the result, and waits until the services serve on this host.
+    pub(super) async fn finish(
+        &self,
+        context: &mut Context,
+        args: &DataArgs,
+        done: &Done,
+    ) -> Result<u8, Failure> {
+        context.printer.done(done);
+        let host = &self.host;
+        let status = context.client.status(None).await.unwrap_or_default();
+        let mut services = Vec::new();
+        for name in &done.services {
+            let service = status.service(name.as_str());
+            let drain = service.and_then(|it| it.host(host.as_str())?.parked.as_ref());
+            if service.is_some_and(|it| it.stopped.is_some()) {
+                warn(&format!("{name} stays stopped until `deployinator start {name}`"));
+            } else if drain.is_some() && self.drained.contains(&name.to_string()) {
+                warn(&format!(
+                    "{host} stays drained until `deployinator hosts admit {host} --service {name}`"
+                ));
+            } else {
+                services.push(name.clone());
+            }
+        }
+
+        if !services.is_empty() {
+            let pending = |status: &_| starting(status, host, &services);
+            wait::until(context, host.as_str(), Some(args.timeout), pending).await?;
+            context.printer.reached(Some(host), &services, "in service");
+        }
+        Ok(0)
+    }
+}
+
+fn starting(
+    status: &StatusResponse,
+    host: &HostId,
+    services: &[ServiceName],
+) -> Result<Vec<Pending>, Failure> {
+    let mut pending = Vec::new();
+    for name in services {
+        match status.service(name.as_str()).and_then(|it| Some((it, it.host(host.as_str())?))) {
+            Some((service, found)) if found.phase() != Some(HostPhase::Stuck) => {
+                pending.extend(Goal::In.pending(service, found));
+            }
+            _ => {
+                let text = format!("{name} does not start on {host}");
+                let next = format!("see why: `deployinator status {name}`");
+                return Err(Failure::new(Exit::Failed, text, Some(&next)));
+            }
+        }
+    }
+    Ok(pending)
+}
+
+fn only_host(service: &ServiceStatus) -> Result<&v1::HostStatus, Failure> {
+    let name = &service.service;
+    let running: Vec<_> = service.hosts.iter().filter(|it| !it.stands_by).collect();
+    match running[..] {
+        [only] => Ok(only),
+        [] => Err(refusal(
+            format!("no host has the data of {name}"),
+            &format!("restore it: `deployinator data restore {name} --from FILE --host HOST`"),
+        )),
+        _ => Err(Failure::new(
+            Exit::Usage,
+            format!("{name} runs on {}", join(running.iter().map(|it| &it.host))),
+            Some("choose one with --host"),
+        )),
+    }
+}
+
+pub(super) fn not_a_host(context: &Context, service: &ServiceStatus, host: &HostId) -> Failure {
+    let name = &service.service;
+    let local = connection::saved_fleets()
+        .and_then(|fleets| LocalState::open(fleets, context.options.fleet.as_deref(), true));
+    let known = local.iter().flat_map(|it| &it.record.hosts).find(|it| it.name == *host);
+    let login = known.map_or(format!("root@{host}"), |it| it.ssh.to_string());
+    let mut next = format!("add it: `deployinator setup {login} --service {name}`");
+    if service.data_host.is_some() {
+        next.push_str(". It then stands by, and starts nothing until it gets the data");
+    }
+    refusal(format!("{host} is not a host of {name}"), &next)
+}

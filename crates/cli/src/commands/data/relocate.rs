@@ -1,0 +1,109 @@
+//! `data move`: pipes a save into a restore, and then records the new host. Until that one log
+//! entry, the old host starts again after any failure.
+
+use api::v1::{SaveDataRequest, ServiceStatus};
+use model::HostId;
+use tokio::sync::mpsc;
+
+use super::{
+    announce,
+    location::{Location, not_a_host},
+    refusal,
+    transfer::{self, QUEUED_CHUNKS, Transfer},
+};
+use crate::{args::MoveData, commands::Context, failure::Failure};
+
+pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Failure> {
+    let MoveData { to, common } = args;
+    let service = super::service(context, common).await?;
+    let name = &service.service;
+    if service.data_host.is_none() {
+        let next = format!(
+            "push it with data = \"exclusive\" or \"one-host\" in deployinator.toml. Or copy one host's \
+             folders: `deployinator data save {name} --host HOST --to FILE`, then \
+             `deployinator data restore {name} --host {to} --from FILE`"
+        );
+        return Err(refusal(format!("{name} does not keep its data on one host"), &next));
+    }
+    let source = Location::find(context, &service, None).await?;
+    let services = source.services();
+    if source.host == *to {
+        let done = source.done("data move", format!("{to} already has the data of {services}"));
+        return source.finish(context, common, &done).await;
+    }
+
+    let status = context.client.status(None).await?;
+    for service in source.listing.services.iter().filter_map(|name| status.service(name)) {
+        check_can_start(context, service, to)?;
+    }
+    let mut target = Location::find(context, &service, Some(to)).await?;
+    target.check_restorable(context).await?;
+    let from = &source.host;
+    if target.listing.services != source.listing.services {
+        let text = format!(
+            "the folders belong to {services} on {from}, but to {} on {to}",
+            target.services()
+        );
+        return Err(refusal(text, "give the services the same accounts on both hosts"));
+    }
+    announce(
+        context,
+        common,
+        &format!("this stops {services} until the data is copied from {from} to {to}"),
+    )?;
+
+    let kept = copy_and_switch(context, args, &source, &target).await?;
+    let mut done = target.done("data move", format!("moved the data of {services} to {to}"));
+    let old = source.listing.folders.iter().map(|folder| &folder.path);
+    done = done.line(format!("{from} stands by, and keeps its copy in {}", provision::join(old)));
+    done.details.extend(kept);
+    target.finish(context, common, &done).await
+}
+
+fn check_can_start(context: &Context, service: &ServiceStatus, to: &HostId) -> Result<(), Failure> {
+    let name = &service.service;
+    let host = service.host(to.as_str()).ok_or_else(|| not_a_host(context, service, to))?;
+    let next = if host.parked.is_some() {
+        format!("end its drain: `deployinator hosts admit {to} --service {name}`")
+    } else if host.excluded.is_some() {
+        format!("include it: `deployinator hosts include {to} --service {name}`")
+    } else {
+        return Ok(());
+    };
+    Err(refusal(format!("{to} would not start {name}"), &next))
+}
+
+async fn copy_and_switch(
+    context: &Context,
+    args: &MoveData,
+    source: &Location,
+    target: &Location,
+) -> Result<Vec<String>, Failure> {
+    let mut count = transfer::meter("copied", source.size().await);
+    let options = SaveDataRequest { keep_stopped: true, ..SaveDataRequest::default() };
+    let mut save = Transfer::save(context, source, options).await?;
+    // The restore begins only now, because it would time out during a long drain.
+    let mut next = save.next_chunk().await?;
+
+    // Another move may have finished during the prompt. None can while this save is open.
+    let service = super::service(context, &args.common).await?;
+    if service.data_host.as_deref() != Some(source.host.as_str()) {
+        let text = format!("the data has left {} meanwhile", source.host);
+        return Err(refusal(text, "run the same command again"));
+    }
+
+    let (chunks, queued) = mpsc::channel(QUEUED_CHUNKS);
+    let forward = async {
+        while let Some(chunk) = next.take() {
+            count(&chunk);
+            // If the target has stopped reading, its response says why.
+            let _ = chunks.send(chunk).await;
+            next = save.next_chunk().await?;
+        }
+        drop(chunks);
+        Ok(())
+    };
+    let ((), kept) = tokio::try_join!(forward, Transfer::restore(context, target, false, queued))?;
+    target.take_over(context, save.result.stopped.clone()).await?;
+    Ok(kept)
+}

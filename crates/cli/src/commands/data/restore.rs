@@ -1,0 +1,93 @@
+//! `data restore`: sends an archive to a host. If the host with the data has left the fleet, this
+//! one takes its place.
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _, Read as _},
+    os::fd::AsFd as _,
+    path::Path,
+};
+
+use api::{DATA_CHUNK_BYTES, Exit};
+use tokio::sync::{mpsc, oneshot};
+
+use super::{
+    announce,
+    location::Location,
+    refusal,
+    transfer::{self, QUEUED_CHUNKS, Transfer},
+};
+use crate::{args::RestoreData, commands::Context, failure::Failure};
+
+pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8, Failure> {
+    let unreadable = |error: io::Error| {
+        let text = format!("read {}: {error}", args.from.clone().unwrap_or_default().display());
+        Failure::new(Exit::Usage, text, Some("name a tar archive with --from"))
+    };
+    let archive = args.from.as_deref().map(open).transpose().map_err(unreadable)?;
+
+    let service = super::service(context, &args.common).await?;
+    let mut target = Location::find(context, &service, args.host.as_ref()).await?;
+    if target.stands_by
+        && let Some(owner) = service.hosts.iter().find(|it| !it.stands_by).map(|it| &it.host)
+    {
+        let text = format!(
+            "{} stands by, because {owner} has the data of {}",
+            target.host, service.service
+        );
+        let next = format!(
+            "omit --host. If {owner} is permanently gone, first run `deployinator hosts remove {owner} --reason WHY`"
+        );
+        return Err(refusal(text, &next));
+    }
+    target.check_restorable(context).await?;
+    let subject = format!("{} on {}", target.services(), target.host);
+    let content = if args.empty { "empty folders" } else { "the archive's data" };
+    let effect = match target.stands_by {
+        true => format!("this starts {subject} with {content}"),
+        false => {
+            format!("this stops {subject}, for a restart with {content}; the old data is kept")
+        }
+    };
+    announce(context, &args.common, &effect)?;
+
+    let (chunks, queued) = mpsc::channel(QUEUED_CHUNKS);
+    let (result, read) = oneshot::channel();
+    // Not a task: the runtime would wait for a blocked read of standard input before it exits.
+    std::thread::spawn(move || result.send(archive.map_or(Ok(()), |file| send(&file, &chunks))));
+    let kept = tokio::select! {
+        biased;
+        Ok(Err(error)) = read => return Err(unreadable(error)),
+        kept = Transfer::restore(context, &target, args.empty, queued) => kept?,
+    };
+    if target.stands_by {
+        target.take_over(context, Vec::new()).await?;
+    }
+
+    let mut done = target.done("data restore", format!("restored {subject} with {content}"));
+    done.details.extend(kept);
+    target.finish(context, &args.common, &done).await
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    if path != Path::new("-") {
+        return File::open(path);
+    }
+    if io::stdin().is_terminal() {
+        return Err(io::Error::other("standard input is a terminal"));
+    }
+    Ok(io::stdin().as_fd().try_clone_to_owned()?.into())
+}
+
+fn send(file: &File, chunks: &mpsc::Sender<Vec<u8>>) -> io::Result<()> {
+    let mut count = transfer::meter("sent", file.metadata()?.len());
+    loop {
+        let mut chunk = Vec::with_capacity(DATA_CHUNK_BYTES);
+        file.take(DATA_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+        count(&chunk);
+        // If the host has stopped reading, its response says why.
+        if chunk.is_empty() || chunks.blocking_send(chunk).is_err() {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Follows the stream of a save or restore, and shows its progress.
+
+use api::{
+    DataStream, Exit,
+    v1::{self, data_response::Item},
+};
+use model::StageProgress;
+use tokio::sync::mpsc;
+
+use super::location::Location;
+use crate::{
+    commands::{Context, shared::run_hosts},
+    failure::Failure,
+    render::{Printer, ProgressMeter},
+};
+
+pub(super) const QUEUED_CHUNKS: usize = 4;
+
+/// Dropping it ends the transfer, and the agent then starts the services.
+pub(super) struct Transfer<'a> {
+    stream: DataStream,
+    location: &'a Location,
+    printer: Printer,
+    /// The result, once [`Self::next_chunk`] has returned `None`.
+    pub(super) result: v1::DataDone,
+}
+
+impl<'a> Transfer<'a> {
+    pub(super) async fn save(
+        context: &Context,
+        location: &'a Location,
+        options: v1::SaveDataRequest,
+    ) -> Result<Self, Failure> {
+        let request = v1::SaveDataRequest { target: Some(location.target.clone()), ..options };
+        let stream = location.client.save_data(request).await.map_err(run_hosts::failure)?;
+        Ok(Self::new(context, location, stream))
+    }
+
+    /// Runs a restore to its end. Returns a line for each old folder that the host keeps.
+    pub(super) async fn restore(
+        context: &Context,
+        location: &'a Location,
+        empty: bool,
+        chunks: mpsc::Receiver<Vec<u8>>,
+    ) -> Result<Vec<String>, Failure> {
+        let start = v1::RestoreStart { target: Some(location.target.clone()), empty };
+        let stream = location.client.restore_data(start, chunks).await;
+        let mut transfer = Self::new(context, location, stream.map_err(run_hosts::failure)?);
+        while transfer.next_chunk().await?.is_some() {}
+        let line = |path| format!("{} keeps the replaced folder as {path}", location.host);
+        Ok(transfer.result.kept.iter().map(line).collect())
+    }
+
+    fn new(context: &Context, location: &'a Location, stream: DataStream) -> Self {
+        let printer = Printer::new(context.options.output, context.options.color);
+        Self { stream, location, printer, result: v1::DataDone::default() }
+    }
+
+    /// The next bytes of the archive, or `None` once the transfer has succeeded.
+    pub(super) async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        let v1::DataTarget { service, host } = &self.location.target;
+        while let Some(item) = self.stream.next().await? {
+            match item {
+                Item::Chunk(chunk) => return Ok(Some(chunk)),
+                Item::Step(step) => {
+                    ProgressMeter::clear();
+                    self.printer.pending(host, service, &step);
+                }
+                Item::Done(result) => {
+                    ProgressMeter::clear();
+                    if result.skipped > 0 {
+                        let text =
+                            format!("sockets, FIFOs and devices left out: {}", result.skipped);
+                        self.printer.notice(&text);
+                    }
+                    self.result = result;
+                    return Ok(None);
+                }
+            }
+        }
+        let text = format!("{host} has ended the transfer without a result");
+        Err(Failure::new(Exit::Unavailable, text, Some("run the same command again")))
+    }
+}
+
+/// Returns a function that counts chunks towards `bytes`, which is 0 if the total is unknown.
+pub(super) fn meter(verb: &'static str, bytes: u64) -> impl FnMut(&[u8]) {
+    let mut meter = ProgressMeter::begin();
+    let mut progress = StageProgress { bytes, ..StageProgress::default() };
+    move |chunk| {
+        progress.bytes_done += chunk.len() as u64;
+        meter.show(verb, progress);
+    }
+}
