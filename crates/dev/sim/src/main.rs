@@ -88,6 +88,9 @@ struct Arguments {
     /// Adds probations, releases that crash or hang after their soak, and outages.
     #[arg(long, conflicts_with_all = ["systems", "advice", "cron", "recoveries", "rate"])]
     probation: bool,
+    /// Adds exclusive services, hosts that stand by, and moves of data.
+    #[arg(long, conflicts_with_all = ["systems", "advice", "basic", "rate"])]
+    data: bool,
     /// Adds scheduled jobs, wrong wall clocks and recoveries.
     #[arg(long, conflicts_with_all = ["systems", "advice", "basic", "rate"])]
     cron: bool,
@@ -106,7 +109,7 @@ struct Arguments {
     #[arg(long)]
     keep_going: bool,
     /// Prints how often each case occurred. A missing case is a failure from 2000 seeds on, or
-    /// from 500 with --gates, --advice, --cron, --probation or --recoveries.
+    /// from 500 with --gates, --advice, --cron, --data, --probation or --recoveries.
     #[arg(long)]
     coverage: bool,
     /// Measures fault-free rollouts per second on one core, with this many hosts.
@@ -136,6 +139,7 @@ impl Arguments {
         let scenario = if self.probation { scenario.with_probation() } else { scenario };
         let scenario = if self.cron { scenario.with_jobs() } else { scenario };
         let scenario = if self.recoveries { scenario.with_recoveries() } else { scenario };
+        let scenario = if self.data { scenario.with_data() } else { scenario };
         match &self.items {
             Some(items) => scenario.with_only_items(items),
             None => scenario,
@@ -278,7 +282,9 @@ fn search(arguments: &Arguments) -> ExitCode {
         print_progress(&next, arguments.from, end, began, &totals);
     });
     let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let names = if arguments.recoveries {
+    let names = if arguments.data {
+        invariants::p27_data::NAMES
+    } else if arguments.recoveries {
         world::recoveries::NAMES
     } else if arguments.probation {
         invariants::p26_probation::NAMES
@@ -308,6 +314,7 @@ fn search(arguments: &Arguments) -> ExitCode {
                 || arguments.advice
                 || arguments.cron
                 || arguments.probation
+                || arguments.data
                 || arguments.recoveries
             {
                 gates::MIN_SEEDS
@@ -424,6 +431,7 @@ fn report(seed: u64, violation: &Violation, arguments: &Arguments) {
         (arguments.fast, " --fast"),
         (arguments.probation, " --probation"),
         (arguments.cron, " --cron"),
+        (arguments.data, " --data"),
     ];
     let flag = flags.map(|(is_set, flag)| if is_set { flag } else { "" }).concat();
     if arguments.systems {

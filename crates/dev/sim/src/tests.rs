@@ -44,6 +44,11 @@ fn fast_rollout_seeds_pass() {
 }
 
 #[test]
+fn data_seeds_pass() {
+    assert_seeds_pass("--data --cron --fast", 10);
+}
+
+#[test]
 fn probation_seeds_pass() {
     assert_seeds_pass("--probation", 10);
     assert_seeds_pass("--probation --gates --fast", 5);

@@ -87,6 +87,9 @@ struct Mutant {
     /// Run the simulator with `--probation`.
     #[serde(default)]
     probation: bool,
+    /// Run the simulator with `--data`.
+    #[serde(default)]
+    data: bool,
     /// Run the simulator with `--recoveries`.
     #[serde(default)]
     recoveries: bool,

@@ -17,7 +17,7 @@ pub(crate) const SIM: &str = "deployinator-sim";
 const LOGS: &str = "crates/dev/sim/logs";
 /// The seed counts and options for `cargo verify`. Seeds with gates take longer, but reach their
 /// coverage sooner.
-const RUNS: [(&str, &[&str]); 9] = [
+const RUNS: [(&str, &[&str]); 10] = [
     ("2000", &[]),
     ("2000", &["--systems"]),
     ("500", &["--gates"]),
@@ -25,6 +25,7 @@ const RUNS: [(&str, &[&str]); 9] = [
     ("500", &["--advice"]),
     ("1000", &["--fast"]),
     ("500", &["--cron"]),
+    ("500", &["--data", "--cron", "--fast"]),
     ("500", &["--probation", "--fast"]),
     ("1000", &["--recoveries", "--gates", "--cron", "--fast"]),
 ];

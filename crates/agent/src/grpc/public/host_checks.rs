@@ -57,6 +57,7 @@ impl Dispatcher {
         push: &Push,
         release: &Release,
     ) -> Result<Warnings, Status> {
+        self.check_one_data_host(push, release).await?;
         let store = self.context().store.clone();
         let id = release.id.clone();
         let known_ports =
@@ -123,7 +124,7 @@ impl Dispatcher {
         let calls: Vec<_> = status
             .hosts
             .iter()
-            .filter(|host| host.excluded.is_none() && host.parked.is_none())
+            .filter(|host| host.is_included())
             // Skip unreachable hosts: waiting for them would delay the push, or its error if there
             // is no quorum.
             .filter(|host| {

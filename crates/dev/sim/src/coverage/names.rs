@@ -50,6 +50,8 @@ pub(crate) enum Group {
     Job,
     /// The events of `--recoveries`.
     Recovery,
+    /// The events of `--data`.
+    Data,
     /// The events of `--probation`.
     Probation,
     /// Events of `--gates` that need not occur: a short run may miss them, and some exist only in
@@ -82,6 +84,7 @@ impl Group {
             Self::Advice => "advice",
             Self::Job => "job",
             Self::Recovery => "recovery",
+            Self::Data => "data",
             Self::Probation => "probation",
             Self::Rare => "gate (rare)",
             Self::Exception => "exception",

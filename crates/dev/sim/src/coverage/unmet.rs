@@ -42,6 +42,9 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Hold, "job_host_silent", NO_JOBS),
     (Group::Step, "fail probation", NO_PROBATION),
     (Group::Hold, "probation", NO_PROBATION),
+    (Group::Item, "move data", NO_DATA),
+    (Group::Request, "move data", NO_DATA),
+    (Group::Hold, "data_host_lost", NO_DATA),
     (Group::Item, "outage", NO_PROBATION),
     (Group::Command, "outbox", "no host sends notifications"),
     (Group::Command, "ban", NO_GATES),
@@ -87,6 +90,7 @@ const NO_GATES: &str = "gates are simulated only with --gates";
 const NO_ADVICE: &str = "database incidents are simulated only with --advice";
 const NO_JOBS: &str = "jobs are simulated only with --cron";
 const NO_RECOVERIES: &str = "lost logs and removals are simulated only with --recoveries";
+const NO_DATA: &str = "data hosts are simulated only with --data";
 const NO_PROBATION: &str = "probations are simulated only with --probation";
 const NO_TLS: &str = "connections and their keys are not simulated";
 

@@ -27,6 +27,7 @@ pub(crate) mod p22_no_dead_end;
 mod p23_secrets;
 pub(crate) mod p24_jobs;
 pub(crate) mod p26_probation;
+pub(crate) mod p27_data;
 mod recorded;
 pub(crate) mod recoveries;
 pub(crate) mod rollbacks;
@@ -136,6 +137,7 @@ pub(crate) struct Invariants {
     secrets: p23_secrets::Secrets,
     pub(crate) jobs: p24_jobs::Jobs,
     pub(crate) probations: p26_probation::Probations,
+    pub(crate) data: p27_data::Data,
     pub(crate) facts: recoveries::Facts,
     soaks: soaks::Soaks,
     pub(crate) users: users::Users,
@@ -159,6 +161,7 @@ impl Invariants {
             secrets: p23_secrets::Secrets::default(),
             jobs: p24_jobs::Jobs::default(),
             probations: p26_probation::Probations::default(),
+            data: p27_data::Data::default(),
             facts: recoveries::Facts::default(),
             soaks: soaks::Soaks::default(),
             users: users::Users::default(),
@@ -182,6 +185,7 @@ impl Invariants {
         if world.scenario.has_probation {
             self.probations.on_entry(world, &self.downtime, applied)?;
         }
+        self.data.on_entry(world, applied)?;
         self.outages.on_entry(applied, &self.downtime);
         self.capacity.on_entry(world, &self.outages, applied)?;
         p05_evidence::on_entry(world, &self.outages, applied)?;
@@ -259,6 +263,8 @@ impl Invariants {
         instance: Instance,
         release: &ReleaseId,
     ) -> Verdict {
+        self.data.check_host(world, instance.host, instance.service, release)?;
+        p27_data::check_alone(world, instance, release)?;
         self.facts.record_spawn(instance.service, release);
         self.check_running(world, instance, release, None)
     }
@@ -294,6 +300,10 @@ impl Invariants {
     ) -> Verdict {
         if !world.recoveries.has_gap {
             self.migrate_once.check_start(world, instance, release, fence, task)?;
+        }
+        self.data.check_host(world, instance.host, instance.service, &release.id)?;
+        if task == Task::Migrate && !world.recoveries.has_gap {
+            p27_data::check_alone(world, instance, &release.id)?;
         }
         self.facts.check_task_start(world, fence)?;
         p23_secrets::check_present(world, instance.host, instance.service, release)?;
@@ -338,7 +348,8 @@ impl Invariants {
     }
 
     /// A job's process is about to start.
-    pub(crate) fn check_job_start(&self, world: &World, process: &JobProcess) -> Verdict {
+    pub(crate) fn check_job_start(&mut self, world: &World, process: &JobProcess) -> Verdict {
+        self.data.check_host(world, process.host, process.service, &process.run.release.id)?;
         p23_secrets::check_present(world, process.host, process.service, &process.run.release)?;
         self.jobs.check_start(world, process)?;
         self.jobs.check_running(world, (&self.floor, &self.downtime, &self.facts), process, None)

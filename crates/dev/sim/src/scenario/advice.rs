@@ -76,6 +76,7 @@ impl Scenario {
             has_advice: true,
             has_jobs: false,
             has_probation: false,
+            has_data: false,
             has_recoveries: false,
             original_numbers: Vec::new(),
         };

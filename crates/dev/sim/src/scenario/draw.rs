@@ -53,6 +53,7 @@ impl Scenario {
             has_advice: false,
             has_jobs: false,
             has_probation: false,
+            has_data: false,
             has_recoveries: false,
             original_numbers: Vec::new(),
         };
@@ -115,6 +116,7 @@ impl Scenario {
             has_advice: false,
             has_jobs: false,
             has_probation: false,
+            has_data: false,
             has_recoveries: false,
             original_numbers: Vec::new(),
         }

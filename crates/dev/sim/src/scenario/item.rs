@@ -95,6 +95,10 @@ pub(crate) enum Item {
     Recovery(super::RecoveryEvent),
     /// Every process fails for a while, as if its database were down.
     Outage { outage: super::Outage, length: Millis },
+    /// An operator drains the host that has the service's data.
+    DrainDataHost { service: ServiceIndex },
+    /// An operator copies the service's data, and then changes its data host.
+    MoveData { service: ServiceIndex, to: HostIndex },
     /// A new host comes up.
     Join,
     /// An agent dies, and is started again.
@@ -309,6 +313,7 @@ labels! {
     Item::Job(_) => "job",
     Item::Recovery(_) => "recovery",
     Item::Outage { .. } => "outage",
+    Item::DrainDataHost { .. } | Item::MoveData { .. } => "move data",
     Item::Join => "a host joins",
     Item::AgentDies { .. } => "an agent dies",
     Item::AgentDiesAt { .. } => "an agent dies at an effect",

@@ -5,6 +5,7 @@
 //! them. Noise, such as message latency, is drawn during the run from the same seed.
 
 mod advice;
+mod data;
 mod database;
 mod definitions;
 mod draw;
@@ -54,6 +55,8 @@ pub(crate) struct Scenario {
     pub(crate) has_jobs: bool,
     /// Whether it runs with `--probation`.
     pub(crate) has_probation: bool,
+    /// Whether it runs with `--data`.
+    pub(crate) has_data: bool,
     /// Whether it runs with `--recoveries`.
     pub(crate) has_recoveries: bool,
 }

@@ -51,7 +51,12 @@ impl World {
         self.send_as_client_later(1, mutation, push);
     }
 
-    fn send_as_client_later(&mut self, delay: u64, mutation: Mutation, push: Option<usize>) {
+    pub(super) fn send_as_client_later(
+        &mut self,
+        delay: u64,
+        mutation: Mutation,
+        push: Option<usize>,
+    ) {
         self.client_requests += 1;
         let command = Self::command(format!("person {}", self.client_requests), 1, mutation);
         let proposal = self.add_proposal(0, Origin::Client { push }, command);

@@ -95,6 +95,8 @@ impl World {
             Item::Unquarantine { service } => self.unquarantine(service),
             Item::Incident(incident) => self.incident(incident),
             Item::Outage { outage, length } => self.begin_outage(outage, length),
+            Item::DrainDataHost { service } => self.drain_data_host(service),
+            Item::MoveData { service, to } => self.move_data(service, to),
             Item::Job(event) => self.on_job_event(event),
             Item::Recovery(event) => self.on_recovery_event(event),
             Item::Gates { action, seed } => self.apply_gate_action(action, seed),

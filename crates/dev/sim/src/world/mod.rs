@@ -4,6 +4,7 @@ pub(crate) mod advice;
 mod agents;
 mod balancer;
 mod clients;
+mod data;
 mod database;
 mod effects;
 mod events;
@@ -147,9 +148,9 @@ type Slot = usize;
 pub(crate) fn run(scenario: &Scenario, with_trace: bool) -> RunResult {
     let mut world = World::new(scenario.clone(), with_trace);
     let events = world.run_events();
-    let mut coverage = if scenario.has_recoveries {
+    let mut coverage = if scenario.has_recoveries && !scenario.has_data {
         world.recoveries.coverage
-    } else if scenario.has_probation {
+    } else if scenario.has_probation || scenario.has_data {
         // Its cases are counted with the exceptions.
         Coverage::default()
     } else if let Some(gates) = world.gates {

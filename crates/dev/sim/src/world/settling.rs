@@ -34,6 +34,7 @@ impl World {
         self.remove_dead_hosts();
         self.restore_grants();
         for service in 0..self.services.len() {
+            self.restore_lost_data(service);
             for request in self.remedies_for(service) {
                 self.send_request(service, request);
             }
@@ -208,6 +209,12 @@ impl World {
         else {
             return false;
         };
+        if recorded.stands_by {
+            let has_data_host =
+                self.fleet.hosts_declaring(&self.services[number]).any(|(_, it)| !it.stands_by);
+            let runs = self.processes(number).any(|(instance, _)| instance.host == host);
+            return has_data_host && !runs && recorded.change.is_none();
+        }
         let desired = service.last_completed();
         // A stuck host whose slot was broken counts as settled if it has nothing left to try: no
         // release has completed, the completed one has failed here, or its old release is

@@ -21,7 +21,18 @@ struct Violation {
 
 pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Option<Detection>> {
     let Mutant {
-        name, seed, basic, systems, gates, advice, fast, cron, probation, recoveries, ..
+        name,
+        seed,
+        basic,
+        systems,
+        gates,
+        advice,
+        fast,
+        cron,
+        probation,
+        data,
+        recoveries,
+        ..
     } = mutant;
     let flags = [
         (basic, " --basic"),
@@ -30,6 +41,7 @@ pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Optio
         (advice, " --advice"),
         (fast, " --fast"),
         (cron, " --cron"),
+        (data, " --data"),
         (probation, " --probation"),
         (recoveries, " --recoveries"),
     ];

@@ -151,6 +151,11 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
     mutations.push(Mutation::Choose { disk: Some(h(1)), by: by("because") });
     mutations.push(report(Report::Disk(Box::default())));
     mutations.push(probation_plan());
+    mutations.push(web_request(Request::MoveData {
+        services: [web()].into(),
+        to: h(2),
+        stopped_under: [(web(), fence)].into(),
+    }));
     mutations
 }
 

@@ -4,6 +4,7 @@ mod assets;
 mod backup;
 mod blocked_pushes;
 mod contract;
+mod data_hosts;
 mod dead_ends;
 mod downtime;
 mod floor;

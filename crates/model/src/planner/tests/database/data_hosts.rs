@@ -1,0 +1,156 @@
+//! P27: a service runs only on the host that has its data.
+
+use super::{
+    losses::{choose, disk, lose_log},
+    recovery::recover,
+    *,
+};
+
+fn with_data(id: &str, mode: &str) -> Release {
+    let keys = serde_json::json!({ "data": format!("{mode:?}") });
+    let definition = serde_json::json!({ "services": [{ "name": WEB, "line": 1, "keys": keys }] });
+    Release { definition: serde_json::from_value(definition).unwrap(), ..plain_release(id) }
+}
+
+fn remove(fixture: &mut Fixture, host: u32) -> String {
+    let evidence = Evidence::Removed(Operator::new("ann", "gone"));
+    fixture.harness.apply(Mutation::Depart { host: h(host), evidence });
+    fixture.run()
+}
+
+/// h1 runs the exclusive `b`, and h2 stands by.
+fn standby() -> Fixture {
+    let mut fixture = Fixture::new();
+    remove(&mut fixture, 2);
+    assert_eq!(fixture.submit(WEB, push(with_data("b", "exclusive"))), "h1 b");
+    assert_eq!(fixture.enrol(2, WEB, false), "");
+    fixture
+}
+
+fn restore_on(host: u32) -> Request {
+    Request::MoveData { services: [].into(), to: h(host), stopped_under: [].into() }
+}
+
+/// Drains h1, and returns the request that ends the move to h2.
+fn copy(fixture: &mut Fixture) -> Request {
+    fixture.submit(WEB, Request::Drain { host: h(1) });
+    let record = &fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)];
+    let stopped_under = [(name(WEB), record.change.as_ref().unwrap().fence)].into();
+    Request::MoveData { services: [].into(), to: h(2), stopped_under }
+}
+
+fn move_to_h2(fixture: &mut Fixture) {
+    let request = copy(fixture);
+    assert_eq!(fixture.submit(WEB, request.clone()), "h1 stops, h2 b");
+    assert_eq!(fixture.submit(WEB, request), "");
+}
+
+#[test]
+fn key_needs_one_host_and_one_migration() {
+    let refusal = Fixture::new().expect_refusal(WEB, push(with_data("b", "one-host")));
+    assert!(matches!(refusal, Refusal::Rejected(Rejection::DataOnSeveralHosts { .. })));
+
+    let mut fixture = standby();
+    fixture.submit(WEB, set_policy(|it| it.migrate = crate::policy::MigratePer::Host));
+    let refusal = fixture.expect_refusal(WEB, push(with_data("m", "one-host")));
+    assert_eq!(refusal, Rejection::DataMigratesPerHost { service: name(WEB) }.into());
+}
+
+#[test]
+fn key_and_move_need_their_level() {
+    let mut fixture = standby();
+    fixture.harness.fleet.level = LEVEL_5;
+    for request in [push(with_data("c", "per-host")), restore_on(1)] {
+        assert!(fixture.expect_refusal(WEB, request).to_string().contains("fleet level 6"));
+    }
+}
+
+#[test]
+fn exclusive_service_stops_to_migrate_and_ignores_a_silent_standby() {
+    let mut fixture = standby();
+    fixture.silence(2);
+    let actions = fixture.submit(WEB, push(with_data("m", "exclusive")));
+    assert_eq!(actions, "h1 stops, h1 bin/migrate, h1 m");
+    assert_eq!(fixture.harness.holds, []);
+}
+
+#[test]
+fn only_a_completed_per_host_release_frees_the_hosts() {
+    let mut fixture = standby();
+    assert_eq!(fixture.submit(WEB, Request::Rollback), "h1 a");
+    fixture.failing_action = "h1 c";
+    assert_eq!(fixture.submit(WEB, push(with_data("c", "per-host"))), "h1 c");
+    assert_eq!(fixture.submit(WEB, push(with_data("d", "one-host"))), "h1 d");
+    assert_eq!(fixture.submit(WEB, push(with_data("e", "per-host"))), "h1 e, h2 e");
+    fixture.expect_refusal(WEB, Request::Rollback);
+}
+
+#[test]
+fn move_needs_the_drain_of_its_copy() {
+    let mut fixture = standby();
+    fixture.expect_refusal(WEB, restore_on(2));
+    let outdated = copy(&mut fixture);
+    fixture.submit(WEB, Request::Admit { host: h(1) });
+    copy(&mut fixture);
+    fixture.expect_refusal(WEB, outdated);
+
+    move_to_h2(&mut fixture);
+    assert_eq!(fixture.submit(WEB, Request::Admit { host: h(1) }), "");
+}
+
+#[test]
+fn reinstalled_host_waits_for_a_restore() {
+    let mut fixture = standby();
+    fixture.silence(1);
+    fixture.assert_held("data_host_lost");
+    assert_eq!(remove(&mut fixture, 1), "");
+
+    fixture.harness.silent.clear();
+    fixture
+        .harness
+        .apply(Mutation::Enrol(Enrolment { state: "new".into(), ..enrolment(1, WEB, false) }));
+    assert_eq!(fixture.run(), "");
+    fixture.assert_held("data_host_lost");
+    assert_eq!(fixture.submit(WEB, restore_on(1)), "h1 b");
+}
+
+#[test]
+fn removed_host_serves_again_unless_it_was_replaced() {
+    let mut fixture = standby();
+    remove(&mut fixture, 1);
+    assert_eq!(fixture.enrol(1, WEB, false), "h1 b");
+
+    remove(&mut fixture, 1);
+    assert_eq!(fixture.submit(WEB, restore_on(2)), "h2 b");
+    fixture.enrol(1, WEB, false);
+    fixture.report(1, Report::CurrentRelease { release: Some(with_data("b", "exclusive")) });
+    assert_eq!(fixture.run(), "h1 stops");
+}
+
+#[test]
+fn move_survives_a_lost_log() {
+    let mut fixture = standby();
+    move_to_h2(&mut fixture);
+    assert_eq!(lose_log(&mut fixture), "");
+    assert_eq!(fixture.submit(WEB, push(plain_release("c"))), "h2 c");
+}
+
+#[test]
+fn move_survives_an_older_backup_with_either_choice() {
+    for choice in [None, Some(2)] {
+        let mut fixture = standby();
+        let backup = fixture.harness.fleet.clone();
+        move_to_h2(&mut fixture);
+        let disks = [1, 2].map(|host| disk(&fixture, host));
+
+        fixture.harness.fleet = backup;
+        recover(&mut fixture);
+        fixture.harness.fleet.prefer_log();
+        for disk in disks {
+            fixture.harness.apply(Mutation::Enrol(disk));
+            assert_eq!(fixture.run(), "");
+        }
+        assert_eq!(choose(&mut fixture, choice), Reply::Done);
+        assert_eq!(fixture.submit(WEB, push(plain_release("c"))), "h2 c");
+    }
+}
