@@ -303,8 +303,17 @@ fn choose(request: v1::ClusterChooseRequest) -> Result<Mutation, Invalid> {
     Ok(Mutation::Choose { disk, by: parse_operator(request.by)? })
 }
 
-fn move_data(_: v1::MoveDataRequest) -> Result<Mutation, Invalid> {
-    Err(Invalid::new("to", "this agent cannot move data"))
+fn move_data(wire: v1::MoveDataRequest) -> Result<Mutation, Invalid> {
+    let services = wire.services.iter().map(|name| parse_id("services", name));
+    let stops = wire.stopped.iter().map(|stop| {
+        Ok((parse_id("stopped", &stop.service)?, required("fence", stop.fence)?.into()))
+    });
+    let request = Request::MoveData {
+        services: services.collect::<Result<_, _>>()?,
+        to: parse_id("to", &wire.to)?,
+        stopped_under: stops.collect::<Result<_, Invalid>>()?,
+    };
+    service_mutation(&wire.service, wire.by, request)
 }
 
 fn drain_services(wire: v1::DrainServicesRequest) -> Result<Mutation, Invalid> {

@@ -307,7 +307,7 @@ pub fn overlaps(one: &Path, other: &Path) -> bool {
     contains(one, other) || contains(other, one)
 }
 
-fn is_alias(one: &Path, other: &Path) -> bool {
+pub(crate) fn is_alias(one: &Path, other: &Path) -> bool {
     let is_absolute_form = |absolute: &Path, relative: &Path| {
         absolute.is_absolute()
             && relative.is_relative()

@@ -37,6 +37,7 @@ pub mod start_order;
 pub mod state_file;
 pub mod store;
 pub mod system;
+pub mod transfer;
 pub mod wiring;
 mod writable;
 

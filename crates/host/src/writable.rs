@@ -132,6 +132,36 @@ impl Folders<'_> {
         Ok(mirror)
     }
 
+    /// Creates the persistent folders of a directory release, without its mirror.
+    pub(crate) fn create_all_persistent(
+        &self,
+        release: &Release,
+        root: &Path,
+        definition: &Definition,
+    ) -> io::Result<()> {
+        let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        definition
+            .persistent
+            .iter()
+            .try_for_each(|folder| self.create_persistent(release, root, folder, definition))
+    }
+
+    /// Gives `draft` the content that a new persistent `folder` has.
+    pub(crate) fn fill_new(
+        &self,
+        draft: &Path,
+        root: &Path,
+        folder: &Path,
+        definition: &Definition,
+    ) -> io::Result<()> {
+        if let Some(image) = self.image {
+            let target = image::target_of(image, folder)?;
+            return self.fill_from_image(draft, (image, &target), definition, 0o3777);
+        }
+        copy_subfolders(root, folder, draft)?;
+        self.chown_to_service(draft)
+    }
+
     /// Why the service cannot use its persistent folders.
     pub(crate) fn obstacle(&self, definition: &Definition) -> Option<String> {
         let shared = || {
@@ -464,6 +494,6 @@ fn create_folder(path: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
-fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
+pub(crate) fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

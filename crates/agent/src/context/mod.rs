@@ -3,10 +3,10 @@
 pub(crate) mod stream_limits;
 pub(crate) mod witnesses;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use config::Settings;
-use model::{ClusterId, host::Sighting};
+use model::{ClusterId, ServiceName, host::Sighting};
 use ports::Inventory;
 use supervisor::cgroup::{CgroupError, Delegation};
 use tokio::sync::watch;
@@ -69,6 +69,8 @@ pub(crate) struct Context {
     pub(crate) on_successor: SuccessorHandler,
     /// The jobs that have asked to start, and have no keeper yet.
     pub(crate) job_starts: TaskTracker,
+    /// The services whose data is being saved or restored, and whether they must stay stopped.
+    pub(crate) transfers: watch::Sender<BTreeMap<ServiceName, bool>>,
     /// Cancelled to shut the agent down.
     pub(crate) stop: CancellationToken,
     /// Set to the error message on a fatal failure.

@@ -35,8 +35,9 @@ pub(crate) use self::{
 const WITNESS_LIMIT_BYTES: usize = 256 << 10;
 /// The largest request to the services that require no authentication.
 const UNAUTHENTICATED_LIMIT_BYTES: usize = 16 << 10;
-/// Bounds the unread data of one request.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// Bounds the unread data of one request. With the window of OpenSSH, a restore over a slow route
+/// is as fast as a copy over SSH.
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// Large enough for a command's unread input to fill a whole stream window with one-byte messages.
 /// Each such message uses
 /// 8 bytes of the stream window, but h2 counts 248 bytes of overhead for it against a budget

@@ -18,7 +18,7 @@ use crate::{
     cluster::{link::Link, successor::Successor},
     context::Context,
     distribution::Distribution,
-    services::RunningServices,
+    services::{RunningServices, Services},
 };
 
 /// How long a stopping agent waits for jobs that are starting.
@@ -30,6 +30,7 @@ pub(crate) struct Membership {
     pub(crate) link: Link,
     pub(crate) distribution: Arc<Distribution>,
     pub(crate) services: watch::Receiver<RunningServices>,
+    pub(crate) runners: Services,
     /// Serves incoming Raft messages.
     pub(crate) peer: PeerService<Fleet>,
     /// Whether the fleet has accepted this host's enrolment.

@@ -33,8 +33,8 @@ use crate::{
     },
     node_id, notifications,
     services::{
-        RunningServices, ServiceError, Services, first_policy::FirstPolicies, host_termination,
-        jobs, launch_hook,
+        RunningServices, ServiceError, Services, data_stops, first_policy::FirstPolicies,
+        host_termination, jobs, launch_hook,
     },
     trust::keys,
 };
@@ -153,7 +153,12 @@ async fn start_membership(
     let started = services.clone().start()?;
     tasks.spawn(runner.run("services".into(), |_| started));
     tasks.spawn(runner.run("jobs".into(), |task| jobs::run(task, services.clone())));
-    tasks.spawn(runner.run("system".into(), |_| crate::system::run(services)));
+    tasks.spawn(runner.run("system".into(), |_| crate::system::run(services.clone())));
+    tasks.spawn(
+        runner.run("data transfers".into(), |task| {
+            data_stops::admit_abandoned(task, services.clone())
+        }),
+    );
     tasks.spawn(runner.run("enrolment".into(), |task| {
         enrolment::enrol(
             task,
@@ -221,6 +226,7 @@ async fn start_membership(
         link,
         distribution,
         services: running,
+        runners: services,
         enrolled,
         predecessors,
         context: context.clone(),

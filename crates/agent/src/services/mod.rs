@@ -1,6 +1,7 @@
 //! This host's services. Each has a runner. Reloading the configuration starts and stops runners as
 //! needed.
 
+pub(crate) mod data_stops;
 mod definitions;
 pub(crate) mod disk_space;
 pub(crate) mod first_policy;
@@ -90,6 +91,8 @@ impl Services {
         let mut reloads = self.context.configuration.reloads();
         let version = reloads.borrow_and_update().clone();
         let first: Vec<Runner> = self.open_new(&version).into_iter().collect::<Result<_, _>>()?;
+        let interrupted = host::transfer::Restore::interrupted(self.context.state.path());
+        tokio::task::spawn_blocking(move || drop(interrupted));
         Ok(async move {
             let state = self.context.settings.agent.state_dir.clone();
             tokio::task::spawn_blocking(move || host::images::remove_unused_roots(&state));

@@ -254,6 +254,7 @@ async fn context(
         store,
         stream_limits: StreamLimits::default(),
         job_starts: Default::default(),
+        transfers: Default::default(),
         suspensions: Default::default(),
         system_status: Default::default(),
         termination_notice: Default::default(),

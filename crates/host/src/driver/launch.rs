@@ -25,6 +25,7 @@ use supervisor::{
 use super::world::World;
 use crate::{
     resolved::{Program, ResolveError, ResolvedService, Runtime},
+    transfer,
     writable::Folders,
 };
 
@@ -61,6 +62,10 @@ impl World {
         };
         if let Purpose::Task(step) = purpose {
             self.check_task(step)?;
+        }
+        if let Some(name) = &self.definitions.service {
+            atomicfile::blocking(|| transfer::finish_swaps(&self.context.directories.state, name))
+                .map_err(|error| Fault::new(FaultKind::Transient, "finish the restore", error))?;
         }
         let mut login = None;
         let mut container = None;

@@ -25,6 +25,9 @@ pub(crate) fn of_mutation(mutation: &Mutation) -> Vec<&str> {
         Mutation::Request { request: Request::ChangeSecrets(change), .. } => {
             of_push(&change.also, None)
         }
+        Mutation::Request { request: Request::MoveData { services, .. }, .. } => {
+            services.iter().map(ServiceName::as_str).collect()
+        }
         _ => Vec::new(),
     }
 }

@@ -387,7 +387,16 @@ fn check_role<M>(incoming: &Incoming<M>, service: Option<&str>) -> Result<(), St
         }
         // These calls are never forwarded, so they affect only this host.
         Principal::Root { is_admin: true }
-            if matches!(call, Call::Run | Call::ListRuns | Call::ReadRun | Call::StopRun) =>
+            if matches!(
+                call,
+                Call::Run
+                    | Call::ListRuns
+                    | Call::ReadRun
+                    | Call::StopRun
+                    | Call::ListData
+                    | Call::SaveData
+                    | Call::RestoreData
+            ) =>
         {
             Ok(())
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod answers;
 pub(crate) mod bans;
+mod data;
 pub(crate) mod dispatch;
 pub(crate) mod dry_run;
 pub(crate) mod forming_status;

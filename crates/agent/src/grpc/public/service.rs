@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 use v1::deployinator_server::Deployinator;
 
 use super::{
+    data,
     dispatch::{Dispatcher, Incoming},
     dry_run, logs, recover,
     routing::Streamed,
@@ -318,22 +319,28 @@ impl Deployinator for Dispatcher {
             .await
     }
 
-    async fn list_data(&self, _: Request<v1::ListDataRequest>) -> RpcResult<v1::ListDataResponse> {
-        Err(Status::unimplemented(""))
+    async fn list_data(
+        &self,
+        request: Request<v1::ListDataRequest>,
+    ) -> RpcResult<v1::ListDataResponse> {
+        data::list(self, request).await
     }
 
     type SaveDataStream = Streamed<v1::DataResponse>;
     type RestoreDataStream = Streamed<v1::DataResponse>;
 
-    async fn save_data(&self, _: Request<v1::SaveDataRequest>) -> RpcResult<Self::SaveDataStream> {
-        Err(Status::unimplemented(""))
+    async fn save_data(
+        &self,
+        request: Request<v1::SaveDataRequest>,
+    ) -> RpcResult<Self::SaveDataStream> {
+        data::save(self, request).await
     }
 
     async fn restore_data(
         &self,
-        _: Request<Streaming<v1::RestoreDataRequest>>,
+        request: Request<Streaming<v1::RestoreDataRequest>>,
     ) -> RpcResult<Self::RestoreDataStream> {
-        Err(Status::unimplemented(""))
+        data::restore(self, request).await
     }
 
     api::operations!(serve_operations);

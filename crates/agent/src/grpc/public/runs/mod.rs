@@ -24,9 +24,9 @@ use super::{
 };
 use crate::services::{RunningService, logs::LocalLogs};
 
-const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_COMMAND_BYTES: usize = 64 << 10;
-const MAX_NAME_BYTES: usize = 256;
+pub(super) const MAX_NAME_BYTES: usize = 256;
 
 type Input = Streaming<v1::RunRequest>;
 type Output = Response<Streamed<v1::RunResponse>>;
@@ -90,10 +90,11 @@ async fn start(
     let host = &context.settings.agent.host;
     let id = format!("{host}.{:012x}", rand::random::<u64>() >> 16);
     audit.set_run(&start.service, &id, Some(&argv));
-    if !start.host.is_empty() && start.host != host.as_str() {
+    check_host(dispatcher, &start.host)?;
+    if context.transfers.borrow().get(&service) == Some(&true) {
         return Err(rejected(
-            format!("this is the agent of {host}"),
-            Some("give that host's own address with --agent"),
+            format!("{service} is stopped for a transfer of its data"),
+            Some("try again when that has ended"),
         ));
     }
     let running = allowed_service(dispatcher, &service)?;
@@ -186,7 +187,18 @@ pub(super) async fn stop(
     Ok(session::describe(&run, &service, status))
 }
 
-fn allowed_service(
+pub(super) fn check_host(dispatcher: &Dispatcher, wanted: &str) -> Result<(), Status> {
+    let host = &dispatcher.context().settings.agent.host;
+    if !wanted.is_empty() && wanted != host.as_str() {
+        return Err(rejected(
+            format!("this is the agent of {host}"),
+            Some("give that host's own address with --agent"),
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn allowed_service(
     dispatcher: &Dispatcher,
     service: &ServiceName,
 ) -> Result<RunningService, Status> {
@@ -231,7 +243,7 @@ fn find(dispatcher: &Dispatcher, service: &ServiceName, id: &str) -> Result<Run,
     found.ok_or_else(|| rejected(format!("{service} has no such run on this host"), Some(&hint)))
 }
 
-fn parse_service(name: &str) -> Result<ServiceName, Status> {
+pub(super) fn parse_service(name: &str) -> Result<ServiceName, Status> {
     crate::status::system::check_is_service(name)?;
     name.parse::<ServiceName>().map_err(|error| rejected(error.to_string(), None))
 }
