@@ -13,6 +13,7 @@ pub(crate) mod outcome;
 mod removals;
 pub(crate) mod response;
 pub(crate) mod silent_balancers;
+pub(crate) mod sites;
 pub(crate) mod system;
 mod wrong_releases;
 

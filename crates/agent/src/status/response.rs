@@ -1,7 +1,7 @@
 //! `status`: the state of each service, from the replica and the status reports that the leader has
 //! received.
 
-use std::{collections::BTreeMap, fs, time::Duration};
+use std::time::Duration;
 
 use api::{Stale, brief, failure_to_wire, millis, v1};
 use model::{
@@ -62,10 +62,10 @@ pub(crate) fn status_of(
         .services
         .iter()
         .filter(|(name, service)| only.map_or(!service.is_removed(), |only| only == *name));
-    let mut sites = read_sites(context);
+    let mut sites = super::sites::read(context);
     let (mut system, services): (Vec<_>, Vec<_>) = services
         .map(|(name, service)| {
-            let domains = sites.remove(name).unwrap_or_default();
+            let domains = sites.remove(name).unwrap_or_default().domains;
             service_status(context, fleet, name, service, domains, view.as_ref(), is_brief)
         })
         .partition(v1::ServiceStatus::is_system);
@@ -105,13 +105,6 @@ pub(crate) fn status_of(
         dynamic_inventory: !matches!(context.settings.inventory, config::Inventory::Static { .. }),
         freeze: fleet.freeze().cloned().map(Into::into),
     })
-}
-
-/// The domains of each service. The command line replaces the file without a reload, so it is not
-/// cached. It is only for display, so a missing or damaged file is not an error.
-fn read_sites(context: &Context) -> BTreeMap<ServiceName, Vec<String>> {
-    let json = fs::read(context.state.path().join("sites.json")).unwrap_or_default();
-    serde_json::from_slice(&json).unwrap_or_default()
 }
 
 fn service_status(

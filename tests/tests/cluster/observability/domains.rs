@@ -19,9 +19,12 @@ async fn domains_follow_the_file_without_a_reload() -> Result<()> {
     assert_eq!(domains(&fixture).await?, json!([]));
 
     let file = fixture.fleet.agents[0].state.join("sites.json");
-    let sites = json!({ "api": ["api.test"], "web": ["a.test", "b.test", "c.test", "d.test"] });
+    let sites = json!({
+        "api": { "domains": ["api.test"], "hold": "60s" },
+        "web": { "domains": ["a.test", "b.test", "c.test", "d.test"], "hold": null },
+    });
     fs::write(&file, sites.to_string())?;
-    assert_eq!(domains(&fixture).await?, sites["web"]);
+    assert_eq!(domains(&fixture).await?, sites["web"]["domains"]);
     wait_for_output(&fixture, "status", "domains: a.test, b.test, c.test and 1 more").await?;
     wait_for_output(&fixture, "status --all", "c.test, d.test").await?;
 

@@ -134,8 +134,9 @@ impl Dispatcher {
             .filter(|(index, host)| *index < MAX_HOSTS || host.host == link.host().as_str())
             .map(|(_, host)| check_host(self.context(), link, host, request.clone()))
             .collect();
-        let (answers, settings) =
+        let (answers, mut settings) =
             tokio::join!(join_all(calls), balancer_warnings(self.context(), service));
+        settings.extend(crate::status::sites::hold_warning(self.context(), service, release));
         let answers: Answers = answers.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;
         let job_changes = v1::Release::from(release.clone())
