@@ -268,10 +268,10 @@ impl Folders<'_> {
         Ok(retained)
     }
 
-    /// Creates the two levels above `path`. An operator may have replaced them with links to
+    /// Creates the folders above `path`. An operator may have replaced them with links to
     /// another disk.
     pub(crate) fn create_parents(path: &Path) -> io::Result<()> {
-        let parents: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
+        let parents: Vec<&Path> = path.ancestors().skip(1).collect();
         let mut missing = parents.into_iter().rev().filter(|parent| !parent.is_dir());
         missing.try_for_each(|parent| create_folder(parent, 0o755).map_err(with_path(parent)))
     }

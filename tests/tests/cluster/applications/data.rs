@@ -3,11 +3,14 @@
 use std::{fs, io::Write as _, os::unix::process::CommandExt as _, process::Command};
 
 use anyhow::{Context, Result};
+use demo::{fleet::BESIDE_PORT, releases::Recipe};
 use rustix::process::Signal;
 use tests::{
     AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, report_skip, run_ok,
     wait_for_output,
 };
+
+use crate::observability::notifications::receiver::Receiver;
 
 async fn start(mut fixture: TestFleet, web_config: &str) -> Result<TestFleet> {
     for agent in &fixture.fleet.agents {
@@ -84,6 +87,90 @@ async fn renamed_folder_prompts_and_hint_keeps_data() -> Result<()> {
         Some(0)
     );
     wait_for_output(&fixture, "status", "data/web/storage").await.map(drop)
+}
+
+#[test]
+fn init_asks_for_the_data_key_only_on_a_terminal() -> Result<()> {
+    let fixture = TestFleet::headless(1, "")?;
+    for (is_ci, expected) in [(false, "\ndata = \"one-host\""), (true, "\n# data = \"one-host\"")] {
+        let project = tempfile::tempdir()?;
+        fs::write(project.path().join("Dockerfile"), "FROM a\nVOLUME /data")?;
+        let pty = nix::pty::openpty(None, None)?;
+        let mut terminal = fs::File::from(pty.master);
+        terminal.write_all(b"yes\none-host\n")?;
+
+        let mut init = fixture.fleet.cli();
+        init.arg("init").current_dir(&project).env_remove("CI").envs(is_ci.then_some(("CI", "1")));
+        assert!(init.stdin(pty.slave.try_clone()?).stderr(pty.slave).output()?.status.success());
+        assert!(fs::read_to_string(project.path().join("deployinator.toml"))?.contains(expected));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn host_that_never_had_the_folder_keeps_its_writable_files() -> Result<()> {
+    let fixture = start(TestFleet::headless(2, "")?, "").await?;
+    run_ok(&fixture, &[0], "hosts exclude h2 --service web --reason later --yes").await?;
+    let push = push_command(&fixture, &["web"], "storage")?;
+    run_ok(&fixture, &[0], &push).await?;
+    let manifest = fixture.dir().join("web-storage/deployinator.toml");
+    fs::write(&manifest, fs::read_to_string(&manifest)?.replace("persistent", "writable"))?;
+    run_ok(&fixture, &[0], &push).await?;
+
+    run_ok(&fixture, &[0], "hosts include h2 --service web").await?;
+    let state = fixture.fleet.agents[1].state.canonicalize()?;
+    let started = async || state.join("current/web/storage").canonicalize().ok();
+    let folder = poll_until("h2 has started", started).await?;
+    assert!(!state.join("data/web/storage").exists());
+    assert!(folder.starts_with(state.join("data/web/.deployinator-writable")), "{folder:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn channel_that_drops_data_notifies() -> Result<()> {
+    let server = tests::WebServer::start().await?;
+    let receiver = Receiver::spawn(|_, _| Some(200))?;
+    let channel = format!("channel = {{ url = '{}', poll = '200ms' }}", server.url());
+    let fixture = start(TestFleet::headless(1, &receiver.webhook_config("ops"))?, &channel).await?;
+    run_ok(&fixture, &[0], &push_command(&fixture, &["web"], "storage")?).await?;
+    fs::write(fixture.fleet.agents[0].state.join("current/web/storage/photo"), "")?;
+
+    server.set_body(&fixture.release(&Recipe::good("no-folders"))?);
+    let message = receiver.wait_for_message("drops a persistent folder").await?;
+    assert!(message.text.contains("data/web/storage"), "{message:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overlap_without_the_data_key_is_not_silent() -> Result<()> {
+    const WARNING: &str = "can lose writes";
+    let mut fixture =
+        TestFleet::with_service_config(1, &format!("beside = {BESIDE_PORT}\n")).await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.wait_until_formed().await?;
+    fixture.serve(&Recipe::good("plain")).await?;
+    let push = |name, prelude: &str, key| -> Result<String> {
+        let root = fixture.release(&Recipe { prelude: prelude.into(), ..Recipe::good(name) })?;
+        let manifest = format!("version = 1\n[service.web]\npersistent = ['data']\n{key}");
+        fs::write(format!("{root}/deployinator.toml"), manifest)?;
+        Ok(format!("push {root} --wait"))
+    };
+    let expect = async |command: &str, result| expect_exit(&fixture, &[], 0, command, result).await;
+
+    assert!(!expect(&push("first", "", "")?, (0, "")).await?.contains(WARNING));
+    let lock = "exec 9> data/lock; flock -n 9 || exit 1";
+    let locking = push("locking", lock, "")?;
+    for command in [&locking, "restart web", "secrets apply --service web"] {
+        assert_eq!(run_and_decline(&fixture, command, false).await?, Some(5), "{command}");
+    }
+    expect("restart web --wait", (0, WARNING)).await?;
+    expect(&locking, (0, WARNING)).await?;
+    expect("rollback web --dry-run", (0, WARNING)).await?;
+
+    expect(&push("locked-out", lock, "")?, (1, "may have locked its data")).await?;
+    let exclusive = push("exclusive", lock, "data = 'exclusive'")?;
+    assert!(!expect(&exclusive, (0, "")).await?.contains(WARNING));
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
