@@ -65,6 +65,24 @@ async fn run_in_worker(fixture: &TestFleet, script: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restored_folder_is_shared_and_has_the_images_owner() -> Result<()> {
+    let fixture = fleet("", "").await?;
+    push(&fixture, &joint_manifest(SHARED)).await?;
+    run_in_image(&fixture, "umask 077; echo saved > storage/db; ln -s /app/name storage/link")
+        .await?;
+    let archive = fixture.dir().join("web.tar").display().to_string();
+    let save = format!("data save web --to {archive} --yes");
+    expect_exit(&fixture, &[], 0, &save, (0, "this stops web, worker")).await?;
+
+    run_in_image(&fixture, "rm storage/*").await?;
+    run_ok(&fixture, &[0], &format!("data restore web --from {archive} --yes")).await?;
+    run_in_worker(&fixture, "echo job >> storage/db").await?;
+    let read = "stat -c '%U %a' storage/db; cat storage/db storage/link";
+    assert_eq!(run_in_image(&fixture, read).await?, "app 600\nsaved\njob\nshop");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shared_folder_has_the_migration_and_survives_remove() -> Result<()> {
     let fixture = fleet("", "").await?;
     push(

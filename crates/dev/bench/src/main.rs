@@ -72,6 +72,9 @@ struct Arguments {
     /// intervals. Raise it if idle agents saturate the machine.
     #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=60))]
     sighting: u16,
+    /// The size of the folder that `data` saves and restores. It needs three times as much disk.
+    #[arg(long, value_name = "MB", default_value_t = 5000)]
+    data_mb: usize,
     /// Write the result as JSON to this file as well.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -145,10 +148,12 @@ enum Part {
     Files,
     /// A container image, compared with a registry, skopeo and umoci. Needs root.
     Image,
+    /// Saving and restoring a persistent folder, compared with `tar` over SSH.
+    Data,
 }
 
 impl Part {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 20] = [
         Self::Deploy,
         Self::Caddy,
         Self::Overhead,
@@ -168,6 +173,7 @@ impl Part {
         Self::Spread,
         Self::Files,
         Self::Image,
+        Self::Data,
     ];
 
     fn title(self) -> &'static str {
@@ -191,6 +197,7 @@ impl Part {
             Self::Spread => "Uploads and transfers between hosts",
             Self::Files => "Releases of many files",
             Self::Image => "Container images",
+            Self::Data => "Saving and restoring data",
         }
     }
 }
@@ -202,6 +209,7 @@ struct Run {
     agents: usize,
     fleets: Vec<String>,
     sighting_s: u16,
+    data_mb: usize,
     programs: Option<PathBuf>,
     dir: PathBuf,
 }
@@ -246,6 +254,7 @@ impl Run {
             Part::Spread => spread::measure(self).await,
             Part::Files => spread::files::measure(self).await,
             Part::Image => spread::image::measure(self).await,
+            Part::Data => spread::data::measure(self).await,
         }?;
         section.load[1] = report::load();
         section.took_s = began.elapsed().as_secs_f64();
@@ -291,6 +300,7 @@ async fn bench(arguments: Arguments) -> Result<()> {
             agents: arguments.agents.into(),
             fleets: arguments.fleets.clone(),
             sighting_s: arguments.sighting,
+            data_mb: arguments.data_mb,
             programs: arguments.programs.clone(),
             dir: arguments.dir.clone(),
         };

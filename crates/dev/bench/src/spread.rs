@@ -3,6 +3,7 @@
 mod baseline;
 mod change;
 mod cluster;
+pub(crate) mod data;
 pub(crate) mod files;
 pub(crate) mod image;
 mod memory;

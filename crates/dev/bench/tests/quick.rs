@@ -10,7 +10,7 @@ use std::{
 use serde_json::Value;
 
 /// Every part, with its minimum number of figures.
-const PARTS: [(&str, usize); 19] = [
+const PARTS: [(&str, usize); 20] = [
     // Needs the Nomad of `cargo xtask bench`.
     ("deploy", 0),
     // Needs its Caddy.
@@ -35,6 +35,8 @@ const PARTS: [(&str, usize); 19] = [
     ("files", 0),
     // Needs the base image of `cargo xtask bench`.
     ("image", 0),
+    // Needs sshd and GNU time.
+    ("data", 0),
 ];
 
 #[test]

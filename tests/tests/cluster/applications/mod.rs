@@ -4,6 +4,7 @@ pub(crate) mod data;
 mod definitions;
 mod environment;
 mod jobs;
+mod moves;
 mod projects;
 mod removal;
 mod runs;

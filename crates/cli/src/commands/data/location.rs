@@ -52,7 +52,7 @@ impl Location {
             None => only_host(service)?,
         };
         let (client, listing) = host_data::list(context, service, &found.host).await?;
-        if listing.folders.is_empty() && !found.stands_by {
+        if listing.folders.is_empty() && listing.obstacle.is_empty() {
             let text = format!("{} has no persistent folders on {}", service.service, found.host);
             return Err(refusal(text, "list them as persistent in deployinator.toml, and push"));
         }
@@ -71,6 +71,9 @@ impl Location {
 
     /// The services that share the folders, for messages.
     pub(super) fn services(&self) -> String {
+        if self.listing.services.is_empty() {
+            return self.target.service.clone();
+        }
         join(&self.listing.services)
     }
 

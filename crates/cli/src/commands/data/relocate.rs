@@ -44,7 +44,7 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
             "the folders belong to {services} on {from}, but to {} on {to}",
             target.services()
         );
-        return Err(refusal(text, "give the services the same accounts on both hosts"));
+        return Err(refusal(text, "try again once both hosts have the same release and accounts"));
     }
     announce(
         context,
@@ -74,7 +74,7 @@ fn check_can_start(context: &Context, service: &ServiceStatus, to: &HostId) -> R
 }
 
 async fn copy_and_switch(
-    context: &Context,
+    context: &mut Context,
     args: &MoveData,
     source: &Location,
     target: &Location,
@@ -92,6 +92,7 @@ async fn copy_and_switch(
         return Err(refusal(text, "run the same command again"));
     }
 
+    context.printer.pending(args.to.as_str(), &service.service, "receiving the data");
     let (chunks, queued) = mpsc::channel(QUEUED_CHUNKS);
     let forward = async {
         while let Some(chunk) = next.take() {
@@ -104,6 +105,8 @@ async fn copy_and_switch(
         Ok(())
     };
     let ((), kept) = tokio::try_join!(forward, Transfer::restore(context, target, false, queued))?;
+
+    context.printer.pending(args.to.as_str(), &service.service, "taking over");
     target.take_over(context, save.result.stopped.clone()).await?;
     Ok(kept)
 }

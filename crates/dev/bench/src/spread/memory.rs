@@ -73,7 +73,7 @@ async fn peaks(run: &Run, size_mb: usize) -> Result<Peaks> {
     Ok(peaks)
 }
 
-fn peak_mb(agent: &Agent) -> Result<f64> {
+pub(super) fn peak_mb(agent: &Agent) -> Result<f64> {
     let path = format!("/proc/{}/status", agent.pid().context("the agent is not running")?);
     let status = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     let kib = status.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next());
