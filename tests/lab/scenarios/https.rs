@@ -3,6 +3,7 @@
 mod features;
 mod fleet_file;
 mod fronts;
+mod hold;
 mod reboot;
 
 use std::{env, fs};
