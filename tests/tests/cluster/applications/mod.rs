@@ -1,6 +1,7 @@
 //! Applications: their definitions, data, secrets, commands and jobs.
 
 pub(crate) mod data;
+mod data_faults;
 mod definitions;
 mod environment;
 mod jobs;
