@@ -62,6 +62,7 @@ struct Identity {
 pub(crate) struct StateDir {
     path: PathBuf,
     uuid: Uuid,
+    former_uuids: BTreeSet<Uuid>,
     identity: Mutex<Identity>,
     _lock: Lock,
 }
@@ -75,6 +76,19 @@ impl Drop for Lock {
     fn drop(&mut self) {
         let _ = flock(&self.0, FlockOperation::Unlock);
     }
+}
+
+/// Adds `uuid` to the list of this directory's ids, and returns the others. The list has its own
+/// file, because a reset may be due to a damaged `identity.json`.
+fn record_uuid(dir: &Path, uuid: Uuid) -> BTreeSet<Uuid> {
+    let file = dir.join("ids.json");
+    let mut all: BTreeSet<Uuid> = state_file::read(&file).ok().flatten().unwrap_or_default();
+    if all.insert(uuid) {
+        // The agent must start on a full disk too. Its next start tries again.
+        let _ = state_file::write(&file, &all);
+    }
+    all.remove(&uuid);
+    all
 }
 
 impl StateDir {
@@ -138,13 +152,24 @@ impl StateDir {
             atomicfile::remove_leftovers(&path.join(folder), depth);
         }
         let state = identity.state;
-        Ok(Self { path: path.to_owned(), uuid: state, identity: Mutex::new(identity), _lock: lock })
+        Ok(Self {
+            path: path.to_owned(),
+            uuid: state,
+            former_uuids: record_uuid(path, state),
+            identity: Mutex::new(identity),
+            _lock: lock,
+        })
     }
 
     /// A random id, generated with the directory. Two directories with the same host name count as
     /// two hosts.
     pub(crate) fn uuid(&self) -> Uuid {
         self.uuid
+    }
+
+    /// The ids that this directory had before `reset-cluster`, which keeps the services' data.
+    pub(crate) fn former_uuids(&self) -> &BTreeSet<Uuid> {
+        &self.former_uuids
     }
 
     /// The Unix socket through which root calls this agent.

@@ -28,6 +28,7 @@ pub(crate) fn fleet_behind(balancer: &str) -> Fleet {
         zone: None,
         declares: BTreeMap::from([("web".parse().unwrap(), declaration)]),
         level: SUPPORTED_LEVEL,
+        former_states: Vec::new(),
         ledger_incarnation: None,
         migrated: BTreeMap::new(),
         migrated_before: BTreeMap::new(),

@@ -36,6 +36,7 @@ async fn enrol(link: &Link, host: &HostId) {
         zone: None,
         declares: BTreeMap::from([("web".parse().unwrap(), declared)]),
         level: SUPPORTED_LEVEL,
+        former_states: Vec::new(),
         ledger_incarnation: None,
         migrated: Default::default(),
         migrated_before: Default::default(),

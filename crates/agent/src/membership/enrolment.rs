@@ -66,6 +66,7 @@ pub(super) fn enrolment(
     Ok(Enrolment {
         host: settings.agent.host.clone(),
         state: state.uuid().simple().to_string(),
+        former_states: state.former_uuids().iter().map(|id| id.simple().to_string()).collect(),
         address: settings.agent.advertise,
         zone,
         declares: declarations,

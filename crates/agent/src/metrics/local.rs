@@ -76,6 +76,9 @@ pub(super) fn services(out: &mut Scope<'_>, services: &RunningServices) {
         out.with("what", "balancer").set(catalog::OUTSIDE_ERRORS, failures.balancer as f64);
         out.with("what", "store").set(catalog::OUTSIDE_ERRORS, failures.store as f64);
 
+        if running.stands_by() {
+            continue;
+        }
         let Some(sighting) = &*running.drainable.sighting.borrow() else { continue };
         release_and_change(&mut out, sighting);
         out.set(

@@ -68,6 +68,14 @@ pub(crate) struct RunningService {
     pub(crate) table: Table,
     /// The configuration keys and values with which the running process was started.
     started_with: Keys,
+    assignments: watch::Receiver<Arc<Assignment>>,
+}
+
+impl RunningService {
+    /// Whether another host has the service's data.
+    pub(crate) fn stands_by(&self) -> bool {
+        self.assignments.borrow().standby.contains(&self.drainable.service)
+    }
 }
 
 /// The services that this agent runs.

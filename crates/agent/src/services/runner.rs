@@ -210,6 +210,7 @@ impl ServiceSettings {
             targets: targets.collect(),
         };
         let running = RunningService {
+            assignments: assignments.clone(),
             drainable,
             world: worlds.first.clone(),
             failures: self.failures.subscribe(),

@@ -76,6 +76,7 @@ impl Fixture {
             zone: None,
             declares,
             level: SUPPORTED_LEVEL,
+            former_states: Vec::new(),
             ledger_incarnation: None,
             migrated: Default::default(),
             migrated_before: Default::default(),

@@ -198,6 +198,7 @@ mod tests {
                 zone: None,
                 declares: BTreeMap::from([(web.clone(), declaration)]),
                 level: SUPPORTED_LEVEL,
+                former_states: Vec::new(),
                 ledger_incarnation: None,
                 migrated: BTreeMap::new(),
                 migrated_before: BTreeMap::new(),

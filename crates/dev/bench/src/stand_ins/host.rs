@@ -135,6 +135,7 @@ impl Host {
             zone: None,
             declares: services.map(|name| (name.clone(), declaration.clone())).collect(),
             level: SUPPORTED_LEVEL,
+            former_states: Vec::new(),
             ledger_incarnation: None,
             migrated: BTreeMap::new(),
             migrated_before: BTreeMap::new(),

@@ -55,6 +55,7 @@ pub(crate) enum Exception {
     NoLedger,
     PresumedRename,
     DeployedAnyway,
+    MigrationAfterBrokenSlot,
 }
 
 labels! {
@@ -106,6 +107,7 @@ labels! {
     Exception::Discarded => "P25: discarded by a person",
     Exception::SecondLoss => "P25: second loss came too soon",
     Exception::DeployedAnyway => "P25: deployed over a lost migration",
+    Exception::MigrationAfterBrokenSlot => "P27: migration after a broken slot",
 }
 
 impl Coverage {

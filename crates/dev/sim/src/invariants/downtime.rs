@@ -96,7 +96,7 @@ impl Downtime {
                 .target
                 .as_ref()
                 .is_some_and(|it| it.migrates && !has_migrated(&services[service], &it.id));
-            if has_flag || migrates && services.values().any(|it| it.policy.downtime) {
+            if has_flag || migrates && services.iter().any(|(name, it)| wants_downtime(name, it)) {
                 self.requested.insert(*id, has_flag);
             }
         }
@@ -124,8 +124,8 @@ impl Downtime {
             // A joint push stops nothing while it is queued. Until then, another service's policy
             // does not bind this one.
             let is_queued = services.values().any(|other| other.next_id() == Some(active.id));
-            let must_be_down =
-                requested.is_some_and(|has_flag| has_flag || service.policy.downtime || !is_queued);
+            let must_be_down = requested
+                .is_some_and(|has_flag| has_flag || wants_downtime(name, service) || !is_queued);
             if let Some(lock) = lock.filter(|lock| lock.release.id == target.id && must_be_down) {
                 self.down.insert(
                     number,
@@ -215,4 +215,10 @@ impl Downtime {
             ))
         }
     }
+}
+
+fn wants_downtime(name: &model::ServiceName, service: &Service) -> bool {
+    let targets = service.active().into_iter().chain(service.next()).flat_map(|it| &it.target);
+    service.policy.downtime
+        || targets.chain(service.last_completed()).any(|it| it.is_exclusive(name))
 }

@@ -303,7 +303,11 @@ impl Invariants {
         }
         self.data.check_host(world, instance.host, instance.service, &release.id)?;
         if task == Task::Migrate && !world.recoveries.has_gap {
-            p27_data::check_alone(world, instance, &release.id)?;
+            let verdict = p27_data::check_alone(world, instance, &release.id);
+            let is_untracked = verdict.is_err() && self.overrides.was_untracked(instance);
+            if !world.exempts(Exception::MigrationAfterBrokenSlot, is_untracked) {
+                verdict?;
+            }
         }
         self.facts.check_task_start(world, fence)?;
         p23_secrets::check_present(world, instance.host, instance.service, release)?;

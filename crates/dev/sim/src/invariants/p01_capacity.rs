@@ -240,7 +240,7 @@ impl Capacity {
 /// Whether the host counts toward capacity. Like `is_out`, this restates the promise independently
 /// of `model`.
 fn is_counted(host_service: &HostService) -> bool {
-    host_service.counted && host_service.excluded.is_none()
+    host_service.counted && host_service.excluded.is_none() && !host_service.stands_by
 }
 
 /// The number of hosts that may be out. A percentage is rounded down, but to no less than one host.

@@ -12,11 +12,14 @@ use model::{
 use super::{AppliedEntry, Verdict};
 use crate::{
     HostIndex, ServiceIndex,
-    coverage::{Group, Names},
+    coverage::{EXCEPTIONS, Group, Names},
     world::{Instance, World},
 };
 
-pub(crate) const NAMES: Names = &[(Group::Data, &["move", "restore", "freed", "exclusive start"])];
+pub(crate) const NAMES: Names = &[
+    (Group::Data, &["move", "restore", "freed", "exclusive start"]),
+    (Group::Exception, EXCEPTIONS),
+];
 
 #[derive(Default)]
 pub(crate) struct Data {

@@ -128,7 +128,8 @@ fn check_grant(
     host_service: &HostService,
     change: &Change,
 ) -> Verdict {
-    if change.purpose == Purpose::Park || is_stop(service, change) {
+    let stops_standby = host_service.stands_by && change.to.is_none();
+    if change.purpose == Purpose::Park || is_stop(service, change) || stops_standby {
         return Ok(());
     }
     if host_service.excluded.is_some() || host_service.parked.is_some() {

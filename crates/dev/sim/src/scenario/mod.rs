@@ -220,7 +220,10 @@ impl Scenario {
     /// A copy with only these items.
     #[must_use]
     pub(crate) fn with_only_items(&self, items: &[usize]) -> Self {
-        let selected = self.items.iter().enumerate().filter(|(number, _)| items.contains(number));
+        // With `--data`, other items refer to the hosts that join.
+        let selected = self.items.iter().enumerate().filter(|(number, (_, item))| {
+            items.contains(number) || (self.has_data && *item == Item::Join)
+        });
         let (original_numbers, items) =
             selected.map(|(number, item)| (number, item.clone())).unzip();
         Self { items, original_numbers, ..self.clone() }

@@ -145,6 +145,7 @@ impl World {
                 .map(|name| (name.clone(), declaration.clone()))
                 .collect(),
             level: agent.level,
+            former_states: Vec::new(),
             ledger_incarnation: None,
             migrated: BTreeMap::new(),
             migrated_before: BTreeMap::new(),

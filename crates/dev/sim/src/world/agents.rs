@@ -253,6 +253,7 @@ impl World {
             zone: self.zone(host),
             declares: declares.collect(),
             level: SUPPORTED_LEVEL,
+            former_states: self.former_states(host),
             ledger_incarnation: None,
             migrated: Default::default(),
             migrated_before: Default::default(),

@@ -113,6 +113,12 @@ impl Fleet {
                 .filter(|(_, host_service)| host_service.claim().is_some())
                 .map(|(name, _)| name.clone())
                 .collect(),
+            standby: record
+                .services
+                .iter()
+                .filter(|(_, host_service)| host_service.stands_by)
+                .map(|(name, _)| name.clone())
+                .collect(),
             outages: record
                 .services
                 .iter()

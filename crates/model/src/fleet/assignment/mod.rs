@@ -72,6 +72,9 @@ pub struct Assignment {
     /// The services for which the host's disk is recorded as ahead of the log.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub ahead: BTreeSet<ServiceName>,
+    /// The services whose data is on another host.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub standby: BTreeSet<ServiceName>,
     /// The removed services that the host is to delete.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<ServiceName, AssignedRemoval>,
@@ -112,8 +115,8 @@ pub struct ServiceAssignment {
     pub held_by_system: bool,
     /// The host's current release, as recorded by the fleet.
     pub current: Option<Release>,
-    /// An operator has drained the host or stopped the service. The host may still be waiting for
-    /// its slot.
+    /// An operator has drained the host or stopped the service, or the host stands by. The host may
+    /// still be waiting for its slot.
     #[serde(default)]
     pub parked: bool,
     /// The operator who drained the host. Older agents omit this.

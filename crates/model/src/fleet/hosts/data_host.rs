@@ -9,8 +9,8 @@ use crate::{
     Fence, HostId, Release, ServiceName,
     definition::DataMode,
     fleet::{
-        Availability, EventKind, Fleet, Operator, PartState, Purpose, Refusal, Rejection, Reply,
-        Service,
+        Availability, EventKind, Fleet, Host, Operator, PartState, Purpose, Refusal, Rejection,
+        Reply, Service,
         context::{EventWriter, ServiceContext},
         since,
     },
@@ -24,6 +24,12 @@ pub struct DataHost {
     host: HostId,
     /// The id of the host's state directory. A reinstalled host has the name, but not the data.
     state: String,
+}
+
+impl Host {
+    fn has_disk(&self, state: &String) -> bool {
+        self.state == *state || self.former_states.contains(state)
+    }
 }
 
 impl Service {
@@ -109,7 +115,7 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn mark_standby_hosts(&mut self) {
         let lacks_data = |host: &HostId| {
             let record = self.service.data_host.as_ref();
-            record.is_some_and(|it| it.host != *host || it.state != self.hosts[host].state)
+            record.is_some_and(|it| it.host != *host || !self.hosts[host].has_disk(&it.state))
         };
         let outdated = self.members().filter(|(host, it)| it.stands_by != lacks_data(host));
         for host in outdated.map(|(host, _)| host.clone()).collect::<Vec<_>>() {

@@ -19,6 +19,9 @@ pub struct Enrolment {
     /// The id of the host's state directory. The same name with a different id is a different
     /// host.
     pub state: String,
+    /// The ids that the directory had before `reset-cluster`. Recorded from fleet level 6 on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_states: Vec<String>,
     /// The agent's listen address.
     pub address: SocketAddr,
     /// The host's failure domain.
@@ -110,6 +113,7 @@ impl Fleet {
         let record = self.hosts.entry(host.clone()).or_insert_with(|| {
             Arc::new(Host {
                 state: state.clone(),
+                former_states: Vec::new(),
                 address: *address,
                 zone: zone.clone(),
                 enrolled,
@@ -124,6 +128,9 @@ impl Fleet {
         record.address = *address;
         record.zone.clone_from(zone);
         record.level = *level;
+        if self.level >= since::DATA_HOSTS {
+            record.former_states.clone_from(&enrolment.former_states);
+        }
         // Keep a service that is no longer declared until its change or migration on this host has
         // ended.
         let services = &self.services;

@@ -62,6 +62,9 @@ impl Declaration {
 pub struct Host {
     /// The id of the host's state directory.
     pub state: String,
+    /// The ids that the directory had before `reset-cluster`. Recorded from fleet level 6 on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_states: Vec<String>,
     /// The agent's listen address.
     pub address: SocketAddr,
     /// The host's failure domain.

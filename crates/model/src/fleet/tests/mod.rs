@@ -112,6 +112,7 @@ pub(super) fn enrolment(host: u32, state: &str) -> Enrolment {
         zone: Some("a".into()),
         declares: BTreeMap::from([(web(), declaration())]),
         level: SUPPORTED_LEVEL,
+        former_states: Vec::new(),
         ledger_incarnation: None,
         migrated: Default::default(),
         migrated_before: Default::default(),

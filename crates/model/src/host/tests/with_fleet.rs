@@ -144,6 +144,7 @@ fn with_real_fleet(setup: Setup) -> World {
         zone: None,
         declares,
         level: 1,
+        former_states: Vec::new(),
         ledger_incarnation: None,
         migrated: Default::default(),
         migrated_before: Default::default(),

@@ -69,6 +69,7 @@ impl Harness {
             zone: None,
             declares: services.iter().map(|service| (service.clone(), declaration())).collect(),
             level: SUPPORTED_LEVEL,
+            former_states: Vec::new(),
             ledger_incarnation: None,
             migrated: Default::default(),
             migrated_before: Default::default(),

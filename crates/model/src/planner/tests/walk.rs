@@ -122,6 +122,7 @@ impl Walk {
             zone: None,
             declares: [(self.web.clone(), record.services[&self.web].declaration.clone())].into(),
             level: record.level,
+            former_states: Vec::new(),
             ledger_incarnation: None,
             migrated: Default::default(),
             migrated_before: Default::default(),

@@ -178,6 +178,13 @@ impl World {
         self.commit(&Self::command(format!("person {}", self.client_requests), 1, mutation))
     }
 
+    /// The identities that the host's disk had before its resets.
+    pub(super) fn former_states(&self, host: HostIndex) -> Vec<String> {
+        let current = self.hosts[host].state.as_str();
+        let all = std::iter::successors(Some(current), |state| state.strip_suffix(", reset"));
+        all.skip(1).map(str::to_owned).collect()
+    }
+
     /// `reset-cluster` gives the host a new identity, and keeps its services.
     fn reset_identity(&mut self, host: HostIndex) {
         self.hosts[host].state.push_str(", reset");

@@ -113,6 +113,7 @@ fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
         zone: None,
         declares: [(name(service), declaration)].into(),
         level: SUPPORTED_LEVEL,
+        former_states: Vec::new(),
         ledger_incarnation: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
