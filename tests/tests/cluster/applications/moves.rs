@@ -211,7 +211,10 @@ async fn restore_fails_if_the_service_does_not_start() -> Result<()> {
     run_ok(&fixture, &[0], "start web --wait").await?;
 
     expect(&format!("data restore --from {archive} --yes"), (1, "does not start")).await?;
-    expect("data restore --empty --yes", (0, "h1 is in service")).await.map(drop)
+    expect("data restore --empty --yes", (5, "`deployinator stop web")).await?;
+    run_ok(&fixture, &[0], "stop web --reason test --wait --yes").await?;
+    expect("data restore --empty --yes", (0, "`deployinator start web`")).await?;
+    run_ok(&fixture, &[0], "start web --wait").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

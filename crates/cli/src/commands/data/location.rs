@@ -36,6 +36,7 @@ pub(super) struct Location {
     pub(super) listing: v1::ListDataResponse,
     /// The services that were drained on this host before the command.
     drained: Vec<String>,
+    is_stuck: bool,
 }
 
 impl Location {
@@ -62,6 +63,7 @@ impl Location {
         Ok(Self {
             host: found.host.parse().map_err(|error| lookup::invalid_id(&error))?,
             stands_by: found.stands_by,
+            is_stuck: found.phase() == Some(HostPhase::Stuck) && service.stopped.is_none(),
             client,
             target: v1::DataTarget { service: service.service.clone(), host: found.host.clone() },
             listing,
@@ -86,6 +88,16 @@ impl Location {
     async fn list(&self, measure: bool) -> Result<v1::ListDataResponse, Failure> {
         let request = v1::ListDataRequest { target: Some(self.target.clone()), measure };
         Ok(self.client.list_data(request).await?)
+    }
+
+    /// The agent stops a service by a drain, which a stuck host never begins.
+    pub(super) fn check_stoppable(&self) -> Result<(), Failure> {
+        if !self.is_stuck {
+            return Ok(());
+        }
+        let name = &self.target.service;
+        let next = format!("first stop it: `deployinator stop {name} --reason WHY --wait`");
+        Err(refusal(format!("{name} is stuck on {}, and keeps trying to start", self.host), &next))
     }
 
     /// Fails if the host would refuse a restore, so that nothing is stopped in vain.

@@ -32,6 +32,7 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
         return source.finish(context, common, &done).await;
     }
 
+    source.check_stoppable()?;
     let status = context.client.status(None).await?;
     for service in source.listing.services.iter().filter_map(|name| status.service(name)) {
         check_can_start(context, service, to)?;

@@ -40,6 +40,7 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
         );
         return Err(refusal(text, &next));
     }
+    target.check_stoppable()?;
     target.check_restorable(context).await?;
     let subject = format!("{} on {}", target.services(), target.host);
     let content = if args.empty { "empty folders" } else { "the archive's data" };

@@ -39,6 +39,7 @@ pub(super) async fn run(context: &mut Context, args: &SaveData) -> Result<u8, Fa
     let subject = format!("{} on {}", source.services(), source.host);
     let stops = !args.live && !source.stands_by;
     if stops {
+        source.check_stoppable()?;
         announce(context, &args.common, &format!("this stops {subject} until the data is saved"))?;
     } else if source.stands_by {
         warn(&format!("{} stands by, so this is not the current data", source.host));
