@@ -29,11 +29,11 @@ impl Planner<'_> {
                 continue;
             };
             let command = match status.host(owner) {
-                Some(_) => format!("move {name} --to {host}"),
-                None => format!("restore {name} --from FILE --host {host}"),
+                Some(_) => format!("`deployinator data move {name} --to {host}`"),
+                None => format!("`deployinator data restore {name} --from FILE --host {host}`"),
             };
             notes.push(format!(
-                "{host} stands by for {name}, whose data is on {owner}. To run it on {host} instead: `deployinator data {command}`"
+                "{host} stands by for {name}, whose data is on {owner}. To run it on {host} instead: {command}"
             ));
         }
         notes
