@@ -40,6 +40,9 @@ const AGENT_KEYS: [&str; 13] = [
     "sources",
 ];
 
+/// The keys of a service that Caddy's files depend on.
+const SITE_KEYS: [&str; 5] = ["balancer", "beside", "bind", "instances", "port"];
+
 pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, Failure> {
     let name = file_name(args)?;
     let text = (!args.remove).then(|| read(args)).transpose()?;
@@ -61,9 +64,11 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
     transaction.apply(&session, &edits).await?;
 
     let has_site = transaction.record.services.values().any(|it| it.active_site().is_some());
+    // The check needs every host, so other files must not depend on it.
+    let may_affect_site = text.is_none_or(|text| SITE_KEYS.iter().any(|key| text.contains(key)));
     let changes_site = match edits.iter().any(|edit| edit.host.facts.files != edit.after) {
         true => edits.iter().any(|edit| !edit.changed_sites().is_empty()),
-        false => has_site && provision::setup::is_update_due(&session).await?,
+        false => has_site && may_affect_site && provision::setup::is_update_due(&session).await?,
     };
     let closed_ports = match changes_site {
         true => provision::setup::update(&mut session, &operator_name(None)).await?,
