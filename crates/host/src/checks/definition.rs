@@ -361,3 +361,38 @@ fn check_folders(
     let account = login.as_ref().map(|login| &login.account);
     check(&Folders { state: &settings.agent.state_dir, service: name, account, image: None })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ec2_hosts_refuse_to_be_data_hosts() {
+        let mut settings = config::parse("dir", &[("1".into(), config::EXAMPLE.into())]).unwrap();
+        let state = tempfile::tempdir().unwrap();
+        settings.agent.state_dir = state.path().into();
+        settings.inventory = Inventory::Ec2(config::Ec2 {
+            tags: BTreeMap::new(),
+            address: config::AddressKind::PrivateIpv4,
+            port: 7400,
+            region: None,
+            poll: std::time::Duration::ZERO,
+        });
+
+        for (mode, is_refused) in [("exclusive", true), ("one-host", true), ("per-host", false)] {
+            let text = format!("version = 1\n[service.web]\ndata = '{mode}'");
+            let application = config::Application::read(&text.parse().unwrap(), &text).unwrap();
+            let release = Release {
+                id: "a".parse().unwrap(),
+                source: String::new(),
+                migrates: false,
+                schema: None,
+                definition: Some(application.record.into()),
+                secrets: None,
+            };
+            let why =
+                obstacle(&settings, &"web".parse().unwrap(), &release, &PushOptions::default());
+            assert_eq!(why.is_some_and(|why| why.contains("Auto Scaling")), is_refused, "{mode}");
+        }
+    }
+}

@@ -2,6 +2,7 @@
 
 pub(crate) mod data;
 mod data_faults;
+mod data_hosts;
 mod definitions;
 mod environment;
 mod jobs;

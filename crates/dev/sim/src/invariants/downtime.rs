@@ -82,7 +82,7 @@ impl Downtime {
         }
     }
 
-    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
+    pub(crate) fn record_request(&mut self, applied: &AppliedEntry<'_>) {
         let services = &applied.after.services;
         if let (Mutation::Request { service, .. }, Some(request), Reply::Accepted(id)) =
             (applied.mutation, applied.request(), applied.reply)
@@ -100,6 +100,11 @@ impl Downtime {
                 self.requested.insert(*id, has_flag);
             }
         }
+    }
+
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
+        self.record_request(applied);
+        let services = &applied.after.services;
         self.down.retain(|_, down| {
             services
                 .values()

@@ -211,6 +211,8 @@ impl Invariants {
             self.downtime.on_entry(world, applied)?;
             backup::on_entry(world, applied)?;
             joint::on_entry(world, applied)?;
+        } else if world.scenario.has_data {
+            self.downtime.record_request(applied);
         }
         p12_caller::on_entry(world, &self.overrides, &self.probations, applied)
     }
