@@ -22,6 +22,9 @@ async fn data_guide_restores_and_moves_to_a_bigger_server() -> Result<()> {
         write_site_release(user, "site", Some(&format!("version = 1\n{keys}")))?;
         user.setup(&format!("h1 --service web --port 8080 --domain {DOMAIN} {ACME} --install"), 0)
             .await?;
+        // The guide starts web many times.
+        fs::write(user.home.join("policy.toml"), "soak = '100ms'")?;
+        user.cli("policy set policy.toml --service web --yes", 0).await?;
         user.cli("push ./site --wait", 0).await?;
         in_web(user, "echo photo > storage/upload").await?;
 
