@@ -41,7 +41,7 @@ const AGENT_KEYS: [&str; 13] = [
 ];
 
 /// The keys of a service that Caddy's files depend on.
-const SITE_KEYS: [&str; 5] = ["balancer", "beside", "bind", "instances", "port"];
+const SITE_KEYS: [&str; 5] = ["address", "balancer", "beside", "instances", "port"];
 
 pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, Failure> {
     let name = file_name(args)?;
