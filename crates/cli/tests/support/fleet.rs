@@ -195,6 +195,7 @@ pub(crate) fn service() -> ServiceStatus {
         probation: None,
         rollback_advice: None,
         domains: Vec::new(),
+        has_second_port: false,
         data_host: None,
         rollback_target: None,
         rolled_back: Vec::new(),
