@@ -154,6 +154,9 @@ pub(crate) struct GlobalOptions {
         value_delimiter = ','
     )]
     pub(crate) agent_keys: Vec<model::key::KeyId>,
+    /// Print every host, step and id, instead of a summary.
+    #[arg(long, global = true, display_order = 901)]
+    pub(crate) details: bool,
     /// Output format. `json` prints one object, or one per line for a stream.
     #[arg(long, global = true, display_order = 901, hide_possible_values = true, value_name = "text|json", value_enum, default_value_t = Output::Text)]
     pub(crate) output: Output,

@@ -113,7 +113,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let client = if shows_host_details { client } else { client.brief() };
     let mut context = Context {
         client,
-        printer: Printer::new(common.output, common.color),
+        printer: Printer::new(common.output, common.color).with_details(common.details),
         json,
         options: common.clone(),
     };

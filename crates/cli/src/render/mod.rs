@@ -124,6 +124,8 @@ pub(crate) struct PackResult {
 /// one JSON object per line.
 pub(crate) struct Printer {
     json: bool,
+    /// Whether `--details` was given.
+    details: bool,
     paint: Paint,
     live: Option<Live>,
     columns: logs::Columns,
@@ -149,6 +151,7 @@ impl Printer {
         let live = (terminal && !json).then(Live::default);
         Self {
             json,
+            details: false,
             paint: Paint { colored },
             live,
             columns: logs::Columns::default(),
@@ -157,6 +160,10 @@ impl Printer {
             announced: Vec::new(),
             deploy: deploy::DeployProgress::new(),
         }
+    }
+
+    pub(crate) fn with_details(self, details: bool) -> Self {
+        Self { details, ..self }
     }
 
     /// Prints a progress line. On a terminal, continuation lines are indented by `indent`.
