@@ -69,7 +69,7 @@ fn derive_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder
             builder = builder.field_attribute(format!("{path}.{}", field.name()), attribute);
         }
     }
-    for part in ["git_rev", "ci_run", "author"] {
+    for part in ["git_rev", "ci_run", "author", "subject"] {
         let skip_if_empty = "#[serde(skip_serializing_if = \"String::is_empty\")]";
         builder = builder.field_attribute(format!("Provenance.{part}"), skip_if_empty);
     }

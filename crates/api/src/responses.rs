@@ -348,8 +348,8 @@ impl v1::Operator {
 /// Formats as `git 1a2b3c4 by ann, https://ci.example.com/12`.
 impl fmt::Display for v1::Provenance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { git_rev, ci_run, author } = self.clone();
-        Provenance { git_rev, ci_run, author }.fmt(f)
+        let Self { git_rev, ci_run, author, subject } = self.clone();
+        Provenance { git_rev, ci_run, author, subject }.fmt(f)
     }
 }
 

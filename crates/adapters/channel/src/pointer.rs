@@ -94,7 +94,10 @@ impl Pointer {
         let pointer = if text.starts_with('{') {
             let JsonPointer { path, git_rev, run, author } =
                 serde_json::from_str(text).map_err(unreadable)?;
-            Self { source: path, provenance: Provenance { git_rev, ci_run: run, author } }
+            Self {
+                source: path,
+                provenance: Provenance { git_rev, ci_run: run, author, subject: String::new() },
+            }
         } else if text.starts_with('[') {
             let built: Vec<NixBuildResult> = serde_json::from_str(text).map_err(unreadable)?;
             let [NixBuildResult { outputs }] = built.as_slice() else {
@@ -244,7 +247,7 @@ mod tests {
         let content = format!(
             r#"{{"path": "/a", "branch": "main", "author": "ann\tb\n", "run": 7, "git_rev": "{long}"}}"#
         );
-        let Provenance { git_rev, ci_run, author } =
+        let Provenance { git_rev, ci_run, author, .. } =
             Pointer::read(content.as_bytes()).unwrap().provenance;
         assert_eq!((git_rev.len(), &*ci_run, &*author), (512, "7", "ann b"));
     }

@@ -128,8 +128,8 @@ impl TryFrom<v1::PreviewPushRequest> for Push {
 #[must_use]
 pub fn provenance_to_wire(provenance: Provenance) -> Option<v1::Provenance> {
     let is_set = !provenance.is_empty();
-    let Provenance { git_rev, ci_run, author } = provenance;
-    is_set.then_some(v1::Provenance { git_rev, ci_run, author })
+    let Provenance { git_rev, ci_run, author, subject } = provenance;
+    is_set.then_some(v1::Provenance { git_rev, ci_run, author, subject })
 }
 
 impl TryFrom<v1::Provenance> for Provenance {
@@ -139,6 +139,7 @@ impl TryFrom<v1::Provenance> for Provenance {
             git_rev: one_line("git_rev", wire.git_rev)?,
             ci_run: one_line("ci_run", wire.ci_run)?,
             author: one_line("author", wire.author)?,
+            subject: one_line("subject", wire.subject)?,
         })
     }
 }

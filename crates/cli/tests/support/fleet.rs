@@ -82,6 +82,7 @@ pub(crate) fn rollout() -> Rollout {
             git_rev: "1a2b3c4".into(),
             ci_run: "https://ci.example.com/77".into(),
             author: "ann".into(),
+            subject: String::new(),
         }),
         phase: in_phase(RolloutWord::Rolling),
         parts: vec![

@@ -136,3 +136,5 @@ pub const CRONTABS: u32 = 6;
 pub const FORMER_FOLDERS: u32 = 6;
 /// The key `data`: a service runs only on the host that has its data.
 pub const DATA_HOSTS: u32 = 6;
+/// A push records the subject of its commit.
+pub const COMMIT_SUBJECTS: u32 = 6;

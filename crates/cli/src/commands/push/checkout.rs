@@ -73,6 +73,10 @@ pub(super) async fn lacks_commit(folder: &Path, revision: &str) -> bool {
         && git(folder, &["cat-file", "-e", "--", &commit]).await.is_none()
 }
 
+pub(super) async fn subject(folder: &Path, hash: &str) -> Option<String> {
+    git(folder, &["log", "-1", "--no-show-signature", "--format=%s", hash, "--"]).await
+}
+
 /// The absolute paths of the release's files, with their modification times.
 async fn shipped_files(
     source: &Source,

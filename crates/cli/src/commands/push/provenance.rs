@@ -10,6 +10,8 @@ use crate::{args::ProvenanceArgs, render};
 
 /// Detected values are truncated to this length, so that they cannot get a push rejected.
 const LIMIT_BYTES: usize = 512;
+/// Every rollout in the replicated history stores a subject.
+const SUBJECT_LIMIT_BYTES: usize = 120;
 
 /// Options take precedence over the environment.
 pub(super) fn resolve(
@@ -31,7 +33,25 @@ pub(super) fn resolve(
         git_rev: args.git_rev.or_else(rev).unwrap_or_default(),
         ci_run: args.ci_run.or_else(run).unwrap_or_default(),
         author: args.author.or_else(author).unwrap_or_default(),
+        subject: String::new(),
     }
+}
+
+/// The subject of a commit, if the checkout of `source` or of the current directory has it.
+pub(super) async fn subject(source: &Path, git_rev: &str) -> Option<String> {
+    let commit = git_rev.trim_end_matches(Provenance::DIRTY);
+    // A name such as `main` may mean another commit in this checkout.
+    if commit.is_empty() || !commit.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+
+    let folder = if source.is_file() { source.parent()? } else { source };
+    for folder in [folder, Path::new(".")] {
+        if let Some(subject) = checkout::subject(folder, commit).await {
+            return one_line(&subject[..subject.floor_char_boundary(SUBJECT_LIMIT_BYTES)]);
+        }
+    }
+    None
 }
 
 /// Detects the Git revision if neither the options nor CI provide it. `checked_out` is the local

@@ -25,6 +25,9 @@ pub struct Provenance {
     pub ci_run: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub author: String,
+    /// The first line of the commit's message.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub subject: String,
 }
 
 impl Provenance {
@@ -47,16 +50,17 @@ impl Provenance {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.git_rev.is_empty() && self.ci_run.is_empty() && self.author.is_empty()
+        *self == Self::default()
     }
 }
 
-/// Formats as `git 1a2b3c4 by ann, https://ci.example.com/12`.
+/// Formats as `git 1a2b3c4 (Fix the cart) by ann, https://ci.example.com/12`.
 impl fmt::Display for Provenance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rev = (!self.git_rev.is_empty()).then(|| format!("git {}", self.git_rev));
+        let subject = (!self.subject.is_empty()).then(|| format!("({})", self.subject));
         let author = (!self.author.is_empty()).then(|| format!("by {}", self.author));
-        let change: Vec<String> = rev.into_iter().chain(author).collect();
+        let change: Vec<String> = rev.into_iter().chain(subject).chain(author).collect();
         let change = Some(change.join(" ")).filter(|change| !change.is_empty());
         let run = Some(self.ci_run.clone()).filter(|run| !run.is_empty());
         f.write_str(&change.into_iter().chain(run).collect::<Vec<_>>().join(", "))
@@ -112,8 +116,13 @@ mod tests {
     #[test]
     fn display_omits_empty_fields() {
         let display = |git_rev: &str, ci_run: &str, author: &str| {
-            Provenance { git_rev: git_rev.into(), ci_run: ci_run.into(), author: author.into() }
-                .to_string()
+            Provenance {
+                git_rev: git_rev.into(),
+                ci_run: ci_run.into(),
+                author: author.into(),
+                subject: String::new(),
+            }
+            .to_string()
         };
         assert_eq!(display("1a2b", "https://ci/1", "ann"), "git 1a2b by ann, https://ci/1");
         assert_eq!(display("1a2b", "", ""), "git 1a2b");

@@ -242,11 +242,16 @@ impl ServiceContext<'_> {
             schema.contract_digest = ContractDigest::default();
         }
 
+        let mut provenance = push.provenance.clone();
+        if self.level < since::COMMIT_SUBJECTS {
+            provenance.subject.clear();
+        }
+
         let id = self.enqueue(stored, RolloutKind::Push, push.by);
         let warnings = self.push_warnings(push.release, names);
         let rollout = self.rollout_mut(id)?;
         rollout.warnings = warnings;
-        rollout.provenance = push.provenance.clone();
+        rollout.provenance = provenance;
         rollout.downtime = downtime;
         rollout.joint = if names.len() == 1 { Vec::new() } else { names.to_vec() };
 

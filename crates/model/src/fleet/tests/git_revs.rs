@@ -45,3 +45,17 @@ fn older_fleet_reads_revisions_from_its_rollouts() {
     assert_eq!(fixture.service().git_rev(&id("b")), Some("1a2b"));
     assert_eq!(fixture.service().git_rev(&id("a")), None);
 }
+
+#[test]
+fn subject_is_stored_only_if_all_voters_know_it() {
+    for (mut fixture, stored) in [(Fixture::at_newest_level(1), "Fix"), (Fixture::serving(1), "")] {
+        let reply = fixture.submit(Request::Push {
+            release: release("b"),
+            policy: None,
+            provenance: Provenance { subject: "Fix".into(), ..Provenance::default() },
+            options: PushOptions::default(),
+        });
+        let Reply::Accepted(id) = reply else { panic!("{reply:?}") };
+        assert_eq!(fixture.rollout(id).provenance.subject, stored);
+    }
+}
