@@ -10,6 +10,7 @@
 //! Out of scope: the layout of output. This crate provides only the shared wording, so that all
 //! clients agree.
 
+pub mod application;
 pub mod brief;
 pub mod calls;
 mod client;
