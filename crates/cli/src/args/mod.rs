@@ -201,14 +201,18 @@ pub(crate) enum Command {
     /// Follow a rollout, and exit with its exit code.
     Watch(Watch),
     /// Show services, hosts and rollouts, and why a rollout waits.
+    #[command(mut_args(or_application))]
     Status(Status),
     /// Open a live, read-only web page of the fleet.
     Ui(Ui),
     /// List the recent rollouts of a service.
+    #[command(mut_args(or_application))]
     History(History),
     /// Roll services back to their previous release.
+    #[command(mut_args(or_application))]
     Rollback(Rollback),
     /// Do a rolling restart of a service.
+    #[command(mut_args(or_application))]
     Restart(Restart),
     /// Set, import, unset or list the secrets of services.
     #[command(subcommand)]
@@ -239,9 +243,11 @@ pub(crate) enum Command {
     #[command(alias = "unfreeze")]
     Thaw(OperatorArgs),
     /// Show the event log.
+    #[command(mut_args(or_application))]
     Events(Events),
     /// Show the output of a service and its migrations.
     #[command(alias = "log")]
+    #[command(mut_args(or_application))]
     Logs(Logs),
     /// Run a command with the release, user and variables of a service.
     Run(Run),

@@ -10,10 +10,10 @@ use model::{HostId, ServiceName};
 pub(crate) struct ServiceArg {
     /// Service name. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
-    named: Option<ServiceName>,
+    pub(crate) named: Option<ServiceName>,
     /// Same as the SERVICE argument.
     #[arg(long, value_name = "SERVICE")]
-    service: Option<ServiceName>,
+    pub(crate) service: Option<ServiceName>,
 }
 
 impl ServiceArg {
@@ -28,7 +28,7 @@ pub(crate) struct ServiceList {
     /// Service name. Default: the services that deployinator.toml defines, or the fleet's only
     /// service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
-    named: Option<ServiceName>,
+    pub(crate) named: Option<ServiceName>,
     /// Same as the SERVICE argument. Repeat it for services that share a release and a database:
     /// they change in this order.
     #[arg(long, value_name = "SERVICE")]
@@ -39,6 +39,20 @@ impl ServiceList {
     /// The service names, in command-line order.
     pub(crate) fn names(&self) -> Vec<ServiceName> {
         self.named.iter().chain(&self.service).cloned().collect()
+    }
+}
+
+/// Describes the arguments of a command that also takes an application.
+pub(super) fn or_application(arg: Arg) -> Arg {
+    let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    match arg.get_id().as_str() {
+        "named" => {
+            let help = help.replace("Service name", "Application or service name");
+            arg.value_name("NAME").help(help.replace("this service", "this application or service"))
+        }
+        "service" => arg
+            .help(help.replace("Same as the SERVICE argument", "Like NAME, but always a service")),
+        _ => arg,
     }
 }
 
@@ -137,10 +151,10 @@ fn reason(text: &str) -> Result<String, String> {
 pub(crate) struct ServiceFilter {
     /// Show only this service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
-    named: Option<ServiceName>,
+    pub(crate) named: Option<ServiceName>,
     /// Same as the SERVICE argument.
     #[arg(long, value_name = "SERVICE")]
-    service: Option<ServiceName>,
+    pub(crate) service: Option<ServiceName>,
 }
 
 impl ServiceFilter {

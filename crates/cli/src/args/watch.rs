@@ -24,9 +24,9 @@ impl std::str::FromStr for WatchTarget {
 
 #[derive(Debug, Args)]
 pub(crate) struct Watch {
-    /// Rollout, such as r12, or service, or both. Default: the current rollout, or else the last
+    /// Rollout, such as r12, or an application or service, or both. Default: the current rollout, or else the last
     /// one.
-    #[arg(value_name = "ROLLOUT|SERVICE", num_args = 0..=2)]
+    #[arg(value_name = "ROLLOUT|NAME", num_args = 0..=2)]
     pub(crate) of: Vec<WatchTarget>,
     /// Service name. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(long)]

@@ -12,9 +12,15 @@ pub(super) async fn run(context: &mut Context, args: Events) -> Result<u8, Failu
 async fn print(context: &mut Context, args: Events) -> Result<u8, Failure> {
     // With a cursor, a gap marks where the complete log begins. Scripts get one only with `--after`.
     let after = if context.json { args.after } else { Some(args.after.unwrap_or_default()) };
-    let mut events = context.client.events(args.service.name().as_ref(), after, args.follow);
+    let application = context.application(args.service.named.as_ref()).await;
+    let service = args.service.name().filter(|_| application.is_none());
+    let is_foreign =
+        |service: &str| application.as_ref().is_some_and(|it| it.service(service).is_none());
+
+    let mut events = context.client.events(service.as_ref(), after, args.follow);
     while let Some(step) = events.next().await? {
         match step {
+            Step::Item(Item::Event(event)) if is_foreign(event.service()) => (),
             Step::Item(Item::Event(event)) => context.printer.event(&event),
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
             Step::Lost(attempt) => context.printer.connection_lost(&attempt),

@@ -10,7 +10,9 @@ use crate::{args::History, failure::Failure};
 pub(super) async fn run(context: &mut Context, args: History) -> Result<u8, Failure> {
     let mut history = HistoryResponse::default();
     let mut rollouts = Vec::new();
-    for service in context.services(args.service_arg.name()).await? {
+    let mut named = context.expand(args.service_arg.named.as_slice(), |_| true).await;
+    named.extend(args.service_arg.service);
+    for service in context.services(named).await? {
         let mut response = context.client.history(&service, args.limit).await?;
         rollouts.append(&mut response.rollouts);
         if !history.stale {

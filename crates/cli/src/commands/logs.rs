@@ -51,8 +51,8 @@ async fn print(context: &mut Context, args: Logs) -> Result<u8, Failure> {
     let has_host = |service: &ServiceStatus| {
         args.hosts.is_empty() || args.hosts.iter().any(|host| service.host(host.as_str()).is_some())
     };
-    let services =
-        context.services_where([&args.named[..], &args.service].concat(), has_host).await?;
+    let named = context.expand(&args.named, has_host).await;
+    let services = context.services_where([&named[..], &args.service].concat(), has_host).await?;
     context.printer.align_log_services(&services);
     let mut requests = Vec::new();
     for service in &services {

@@ -17,7 +17,9 @@ pub(super) async fn run(context: &mut Context, args: Restart) -> Result<u8, Fail
     let is_running = |service: &ServiceStatus| {
         service.stopped.is_none() && (service.completed.is_some() || service.active.is_some())
     };
-    let services = context.services_where(args.service_arg.name(), is_running).await?;
+    let mut named = context.expand(args.service_arg.named.as_slice(), is_running).await;
+    named.extend(args.service_arg.service.clone());
+    let services = context.services_where(named, is_running).await?;
     overlap::confirm_restart(context, "restart", &services).await?;
     for (at, service) in services.iter().enumerate() {
         let result = restart(context, service.clone(), &args).await;

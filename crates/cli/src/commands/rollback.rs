@@ -41,7 +41,7 @@ struct Snapshot {
 pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
     let Rollback { to, from, quarantine, with_staged_secrets, urgent, dry_run, services, wait, by } =
         args;
-    let services = context.services_to_roll_back(services.names()).await?;
+    let services = context.services_to_roll_back(&services).await?;
     if quarantine && !dry_run && by.reason.trim().is_empty() {
         return Err(Failure::new(
             Exit::Usage,

@@ -5,7 +5,11 @@ use std::time::Duration;
 use api::{Exit, v1::StatusResponse};
 use model::ServiceName;
 
-use super::{Context, shared::reader, status_exit_code};
+use super::{
+    Context,
+    shared::{argument::narrow, reader},
+    status_exit_code,
+};
 use crate::{args::Status, failure::Failure, render::StatusFeed};
 
 /// The poll interval grows by one second per this many host rows, to limit the load on the leader.
@@ -13,11 +17,32 @@ const ROWS_PER_SECOND: usize = 250;
 const MAX_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(context: &mut Context, args: Status) -> Result<u8, Failure> {
+    let argument = args.service.named.clone();
     let service = args.service.name();
     // Even with `--follow`, the first query is not retried: the address or the name may be wrong.
-    let status = context.client.status(service.as_ref()).await?;
+    let status = context.client.status(service.as_ref()).await;
+    let may_be_application = match &status {
+        Ok(status) => status
+            .services
+            .iter()
+            .any(|it| it.hosts.is_empty() || it.application_name() == Some(it.service.as_str())),
+        Err(error) => error.exit() == Exit::Rejected,
+    };
+    let (status, service, application) =
+        match context.application(argument.as_ref().filter(|_| may_be_application)).await {
+            Some(status) => (status, None, argument),
+            None => (status?, service, None),
+        };
+
     if args.follow {
-        return reader::until_closed(follow(context, service.as_ref(), status, args.all)).await;
+        return reader::until_closed(follow(
+            context,
+            service.as_ref(),
+            application.as_ref(),
+            status,
+            args.all,
+        ))
+        .await;
     }
     context.printer.status(&status, args.all);
     let is_alarming =
@@ -35,6 +60,7 @@ pub(super) async fn run(context: &mut Context, args: Status) -> Result<u8, Failu
 async fn follow(
     context: &mut Context,
     service: Option<&ServiceName>,
+    application: Option<&ServiceName>,
     first: StatusResponse,
     all: bool,
 ) -> Result<u8, Failure> {
@@ -42,6 +68,9 @@ async fn follow(
     while !feed.is_closed() {
         tokio::time::sleep(interval(feed.last())).await;
         match context.client.status(service).await {
+            Ok(status) if let Some(name) = application => {
+                feed.update(narrow(status, name.as_str()))
+            }
             Ok(status) => feed.update(status),
             Err(error) if error.exit() == Exit::Unavailable => feed.unavailable(&error.to_string()),
             Err(refused) => return Err(refused.into()),

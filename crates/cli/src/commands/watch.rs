@@ -21,12 +21,17 @@ use crate::{
 
 pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failure> {
     let Watch { of: targets, service, release, until, timeout, witness } = args;
+    let is_argument = service.is_none();
     let (rollout, service) = parse_targets(targets, service)?;
     if rollout.is_some() && release.is_some() {
         let text = "watch: --release cannot be combined with a rollout";
         return Err(Failure::new(Exit::Usage, text, Some("omit one of them")));
     }
-    let mut services = context.services(service).await?;
+    let mut named = Vec::from_iter(service);
+    if is_argument {
+        named = context.expand(&named, |it| !it.hosts.is_empty()).await;
+    }
+    let mut services = context.services(named).await?;
     if services.len() > 1 && release.is_none() {
         services = one_for_each_rollout(context, &services, rollout).await?;
     }

@@ -10,8 +10,8 @@ use api::{
 };
 use model::{ServiceName, definition::Definition, secrets::list};
 
-use super::{confirm, gates::in_progress, lookup, source::is_store_path};
-use crate::{commands::Context, failure::Failure, render};
+use super::{argument, confirm, gates::in_progress, lookup, source::is_store_path};
+use crate::{args::ServiceList, commands::Context, failure::Failure, render};
 
 impl Context {
     /// Returns at least one service.
@@ -79,8 +79,14 @@ impl Context {
     /// `deployinator.toml`.
     pub(crate) async fn services_to_roll_back(
         &self,
-        named: Vec<ServiceName>,
+        args: &ServiceList,
     ) -> Result<Vec<ServiceName>, Failure> {
+        if let Some(status) = self.application(args.named.as_ref()).await {
+            let services = deployed(&status).unwrap_or_else(|| argument::names(&status, |_| true));
+            check_owner(&status, &services)?;
+            return Ok(with_earlier_release(services, &status));
+        }
+        let named = args.names();
         if !named.is_empty() {
             return self.services(named).await;
         }

@@ -1,6 +1,7 @@
 //! Code that several commands use.
 
 pub(super) mod application;
+pub(super) mod argument;
 pub(super) mod confirm;
 pub(super) mod connection;
 mod discovery;

@@ -1,0 +1,69 @@
+//! Resolves an argument that names a service or an application. A service wins, because scripts
+//! used its name first. `--service` always names a service, so it is not resolved.
+
+use api::v1::{ServiceStatus, StatusResponse};
+use model::{ServiceName, secrets::list};
+
+use crate::{commands::Context, render};
+
+impl Context {
+    /// The status of the application that the argument means, if it means one.
+    pub(crate) async fn application(&self, name: Option<&ServiceName>) -> Option<StatusResponse> {
+        let name = name.filter(|name| !name.is_system())?;
+        // The command's own call reports an error, or waits for the fleet.
+        let status = self.client.status(None).await.ok()?;
+        let is_listed = status.service(name.as_str()).is_some();
+        let status = narrow(status, name.as_str());
+        if status.services.is_empty() {
+            return None;
+        }
+        // A removed service is not listed, but it still has a history.
+        if !is_listed && self.try_status(name).await.is_none() {
+            return Some(status);
+        }
+
+        let left_out = names(&status, |it| it.service != name.as_str());
+        if !left_out.is_empty() {
+            render::warn(&format!(
+                "{name} means the service, not the application, so this leaves out {}",
+                list(&left_out)
+            ));
+        }
+        None
+    }
+
+    /// Replaces each application with those of its services to which the command applies. If it
+    /// applies to none, all are kept, so that the command can say why.
+    pub(crate) async fn expand(
+        &self,
+        arguments: &[ServiceName],
+        applies: impl Fn(&ServiceStatus) -> bool,
+    ) -> Vec<ServiceName> {
+        let mut services = Vec::new();
+        for name in arguments {
+            match self.application(Some(name)).await {
+                Some(status) if status.services.iter().any(&applies) => {
+                    services.extend(names(&status, &applies))
+                }
+                Some(status) => services.extend(names(&status, |_| true)),
+                None => services.push(name.clone()),
+            }
+        }
+        services
+    }
+}
+
+/// Keeps only the application's services, in the order of its manifest.
+pub(crate) fn narrow(mut status: StatusResponse, application: &str) -> StatusResponse {
+    let own = status.applications().into_iter().filter(|it| it.name == Some(application));
+    let services = own.flat_map(|it| it.services).cloned().collect();
+    status.removals.retain(|it| it.application.as_deref() == Some(application));
+    StatusResponse { services, system: None, ..status }
+}
+
+pub(super) fn names(
+    status: &StatusResponse,
+    keep: impl Fn(&ServiceStatus) -> bool,
+) -> Vec<ServiceName> {
+    status.services.iter().filter(|it| keep(it)).filter_map(|it| it.service.parse().ok()).collect()
+}
