@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{Condition, v1, view::hold_groups};
+use api::{Condition, application::Push, v1, view::hold_groups};
 use config::NotifyEvent;
 use model::{
     HostId, RolloutId, ServiceName,
@@ -43,21 +43,33 @@ fn ended(fleet: &Fleet, ending: &EndedRollout) -> Option<Message> {
         rollout: Some(id),
         ..Message::default()
     };
+    let mut names = services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", ");
     let mut label = ending.outcome.label().to_owned();
     if let Some(rollout) = rollout {
         let result =
             outcome::combined(fleet, &services, id).filter(|it| it.exit() != EXIT_HALTED)?;
         label = result.outcome().to_string();
         message.release = rollout.target.as_ref().map(|target| target.id.clone());
+
+        let records = services.iter().filter_map(|it| fleet.services.get(it)?.rollouts().get(&id));
+        let rollouts: Vec<v1::Rollout> = records.map(|it| Rollout::clone(it).into()).collect();
+        let mut states = Vec::new();
+        if let [first, _, ..] = &rollouts[..] {
+            let push = Push::of(first, &rollouts);
+            names = push.title();
+            let others = rollouts.iter().filter(|it| push.state_of(it) != label);
+            states.extend(others.map(|it| format!("{}: {}", it.service, push.state_of(it))));
+        }
+
         message.details = lines([
             result.reason,
+            states.join("; "),
             origin(rollout),
             rollout.provenance.to_string(),
             decisions(rollout),
         ]);
         message.next = lines([result.next]);
     }
-    let names = services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", ");
     let title = format!("rollout {id} of {names}: {label}");
     Some(Message { title, outcome: Some(label.replace(' ', "_")), services, ..message })
 }

@@ -117,7 +117,7 @@ pub(super) fn after_halt(
              `deployinator gate open {alarm} --rollout {} --service {service} --reason WHY`",
             rollout.id
         ),
-        _ => condition,
+        _ => condition.trim_start_matches("you ").to_owned(),
     }
 }
 

@@ -1,8 +1,14 @@
 //! `events`: prints or follows the event log.
 
-use api::{Step, v1::events_response::Item};
+use api::{
+    Step,
+    v1::{Event, Outcome, event::Detail, events_response::Item},
+};
 
-use super::{Context, shared::reader};
+use super::{
+    Context,
+    shared::{follow::service_states, reader},
+};
 use crate::{args::Events, failure::Failure};
 
 pub(super) async fn run(context: &mut Context, args: Events) -> Result<u8, Failure> {
@@ -21,7 +27,7 @@ async fn print(context: &mut Context, args: Events) -> Result<u8, Failure> {
     while let Some(step) = events.next().await? {
         match step {
             Step::Item(Item::Event(event)) if is_foreign(event.service()) => (),
-            Step::Item(Item::Event(event)) => context.printer.event(&event),
+            Step::Item(Item::Event(event)) => print_event(context, event).await,
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
             Step::Lost(attempt) => context.printer.connection_lost(&attempt),
             Step::Waiting(notice) => context.printer.status_unavailable(&notice),
@@ -31,4 +37,16 @@ async fn print(context: &mut Context, args: Events) -> Result<u8, Failure> {
         }
     }
     Ok(0)
+}
+
+async fn print_event(context: &mut Context, mut event: Event) {
+    // The fleet also records "failed" for a service that a joint push has never reached.
+    if let (Some(Detail::RolloutEnded(ended)), Some(service), Some(id)) =
+        (&event.detail, &event.service, event.rollout)
+        && ended.outcome() == Outcome::Failed
+        && let Some(state) = service_states(context, service, id).await.remove(service)
+    {
+        event.text = state;
+    }
+    context.printer.event(&event);
 }

@@ -138,6 +138,8 @@ async fn deliver_and_push(
             } else if args.from.git_rev.is_none() {
                 provenance::warn_if_label_differs(&delivery, &provenance.git_rev);
             }
+            provenance.subject =
+                provenance::subject(source.path(), &provenance.git_rev).await.unwrap_or_default();
             (source.name, delivery, provenance)
         }
         Origin::Fleet(promotion) => {
@@ -150,11 +152,13 @@ async fn deliver_and_push(
                 &args,
             )
             .await?;
-            (
-                String::new(),
-                delivery,
-                provenance::resolve(promotion.inherit_provenance(args.from), environment),
-            )
+            let mut provenance =
+                provenance::resolve(promotion.inherit_provenance(args.from), environment);
+            if provenance.git_rev == promotion.provenance.git_rev {
+                provenance.subject =
+                    provenance::one_line(&promotion.provenance.subject).unwrap_or_default();
+            }
+            (String::new(), delivery, provenance)
         }
     };
     for upload in delivery.uploads().iter().filter(|upload| !upload.summary.is_empty()) {
@@ -187,9 +191,7 @@ async fn deliver_and_push(
         context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
     pushed.warnings.retain(|warning| !confirmed.contains(warning));
     delivery.warn_if_different(pushed.release.as_ref());
-    if let Some(schema) = pushed.release.as_ref().and_then(render::schema_line) {
-        context.printer.progress(&format!("schema: {schema}"));
-    }
+    pushed.release.iter().for_each(|release| context.printer.schema(release));
     changes.iter().chain(&pushed.job_changes).for_each(|change| context.printer.progress(change));
     let rollout = RolloutId(pushed.rollout);
     if args.wait.until().is_none() {

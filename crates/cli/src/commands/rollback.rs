@@ -106,7 +106,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
         snapshot.add_job_changes(&mut plans);
         if dry_run || plans.iter().all(|plan| plan.action() == RevertAction::Nothing && !quarantine)
         {
-            plans.iter().for_each(|plan| context.printer.rollback_plan(plan, dry_run));
+            context.printer.rollback_plans(&plans, dry_run);
             return snapshot.check_unchanged(&plans, if_down);
         }
         confirm_surprises(&mut plans, with_staged_secrets)?;
@@ -173,7 +173,7 @@ async fn follow(
     if_down: IfDown,
 ) -> Result<u8, Failure> {
     let Some(started) = response.started else {
-        plans.iter().for_each(|plan| context.printer.rollback_plan(plan, false));
+        context.printer.rollback_plans(plans, false);
         return snapshot.check_unchanged(plans, if_down);
     };
     context.printer.rollback_started(plans);

@@ -1,11 +1,14 @@
 //! A watch's output besides events: the rollout's blockers, the services that are live, and the
 //! skipped hosts.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
 use api::v1::{
-    Event, Hold, HostPhase, HostStatus, PartState, Rollout, RolloutKind, RolloutWord,
-    ServiceStatus, SettledWord, StatusResponse, event::Detail,
+    Availability, Event, Hold, HostPhase, HostStatus, MigrationWord, PartState, Release, Rollout,
+    RolloutKind, RolloutWord, ServiceStatus, SettledWord, StatusResponse, event::Detail,
 };
 use model::RolloutId;
 
@@ -32,6 +35,12 @@ pub(super) struct DeployProgress {
     /// Whether routine events are omitted, because the live view shows the same progress.
     pub(super) is_brief: bool,
     live_services: BTreeSet<String>,
+    /// What the result says is live, such as "shop is live on h1, h2".
+    pub(super) now_live: Option<String>,
+    /// The revision at which each followed rollout has ended, by rollout and service.
+    ends: BTreeMap<(Option<RolloutId>, Option<String>), u64>,
+    /// The service that has first reported the migration's success.
+    migrated: Option<String>,
     delayed_hosts: BTreeSet<String>,
     pub(super) failures: Failures,
     /// The blockers that were printed, by service, name and host.
@@ -45,22 +54,66 @@ impl DeployProgress {
             timeline: Timeline::default(),
             is_brief: false,
             live_services: BTreeSet::new(),
+            now_live: None,
+            ends: BTreeMap::new(),
+            migrated: None,
             delayed_hosts: BTreeSet::new(),
             failures: Failures::default(),
             blockers: BTreeSet::new(),
         }
     }
+
+    /// Whether an event of other work came after the followed rollout's end.
+    fn is_later(&mut self, event: &Event, followed: Option<RolloutId>) -> bool {
+        let key = (followed, event.service.clone());
+        let revision = event.cursor.unwrap_or_default().revision;
+        if event.rollout.map(RolloutId) != followed {
+            return self.ends.get(&key).is_some_and(|end| *end < revision);
+        }
+        if matches!(event.detail, Some(Detail::RolloutEnded(_))) {
+            self.ends.insert(key, revision);
+        }
+        false
+    }
+
+    /// Whether the result, the live view or another event says the same.
+    fn is_redundant(&mut self, event: &Event) -> bool {
+        match &event.detail {
+            Some(Detail::RolloutEnded(_) | Detail::Granted(_)) => true,
+            Some(Detail::Migration(moved)) => match moved.state.as_ref().map(|it| it.word()) {
+                Some(MigrationWord::Succeeded) if self.migrated.is_none() => {
+                    self.migrated.clone_from(&event.service);
+                    false
+                }
+                Some(MigrationWord::Succeeded) => self.is_brief || self.migrated != event.service,
+                Some(MigrationWord::Running) => self.is_brief,
+                _ => false,
+            },
+            _ => self.is_brief && is_routine(event),
+        }
+    }
 }
 
 impl Printer {
+    /// Names a release's schema version. Its absence is a detail.
+    pub(crate) fn schema(&mut self, release: &Release) {
+        let is_declared = release.schema.is_some_and(|it| it.generation > 0);
+        if let Some(line) = super::schema_line(release).filter(|_| is_declared || self.details) {
+            self.progress(&format!("schema: {line}"));
+        }
+    }
+
     pub(crate) fn rollout_event(&mut self, event: &Event, followed: Option<RolloutId>) {
         if followed.is_none_or(|id| event.rollout == Some(id.0)) {
             self.deploy.timeline.record(event);
         }
         if self.json {
             self.event(event);
-        } else if !(self.deploy.is_brief && is_routine(event)) {
-            let event = self.deploy.failures.record_event(event);
+        } else if !self.deploy.is_later(event, followed)
+            && (self.details || !self.deploy.is_redundant(event))
+        {
+            let mut event = self.deploy.failures.record_event(event);
+            event.service = event.service.filter(|_| self.names_services);
             self.event(&event);
         }
     }
@@ -137,8 +190,30 @@ impl Printer {
         }
     }
 
-    /// Reports the hosts of a service whose rollout has just completed.
-    pub(crate) fn completed(&mut self, service: &ServiceStatus) {
+    /// Reports the hosts of the services whose rollout has just completed.
+    pub(crate) fn completed(&mut self, services: &[&ServiceStatus]) {
+        let mut hosts = BTreeSet::new();
+        let mut live = Vec::new();
+        for service in services {
+            self.report_hosts(service);
+            if let Some(release) = service.completed.as_ref().filter(|_| service.active.is_none()) {
+                hosts.extend(live_hosts(service, &release.id));
+                live.push(service.service.as_str());
+            }
+        }
+        if hosts.is_empty() || self.details {
+            return;
+        }
+
+        let subject = match (&live[..], services[0].application_name()) {
+            (&[name], _) | (_, Some(name)) => format!("{name} is"),
+            (_, None) => format!("{} are", live.join(", ")),
+        };
+        let hosts = join_truncated(&Vec::from_iter(hosts), MAX_LISTED_HOSTS);
+        self.deploy.now_live = Some(format!("{subject} live on {hosts}"));
+    }
+
+    fn report_hosts(&mut self, service: &ServiceStatus) {
         let Some(release) = service.completed.as_ref().filter(|_| service.active.is_none()) else {
             return;
         };
@@ -167,13 +242,11 @@ impl Printer {
     }
 
     fn announce_live(&mut self, service: &ServiceStatus, release: &str) {
-        let hosts: Vec<&String> = service
-            .hosts
-            .iter()
-            .filter(|host| runs(host, release) && host.parked.is_none() && host.silent_ms.is_none())
-            .map(|it| &it.host)
-            .collect();
-        if !hosts.is_empty() && self.deploy.live_services.insert(service.service.clone()) {
+        let hosts = live_hosts(service, release);
+        if self.details
+            && !hosts.is_empty()
+            && self.deploy.live_services.insert(service.service.clone())
+        {
             let live = self.paint.good("is live");
             self.progress(&format!(
                 "{} {live}: {} on {}",
@@ -185,6 +258,13 @@ impl Printer {
     }
 }
 
+fn live_hosts<'a>(service: &'a ServiceStatus, release: &str) -> Vec<&'a String> {
+    let is_live = |host: &&HostStatus| {
+        runs(host, release) && host.parked.is_none() && host.silent_ms.is_none()
+    };
+    service.hosts.iter().filter(is_live).map(|it| &it.host).collect()
+}
+
 fn runs(host: &HostStatus, release: &str) -> bool {
     host.current.as_ref().is_some_and(|current| current.id == release)
 }
@@ -192,14 +272,14 @@ fn runs(host: &HostStatus, release: &str) -> bool {
 fn is_routine(event: &Event) -> bool {
     match &event.detail {
         Some(Detail::HostSettled(settled)) => settled.end() == SettledWord::Changed,
+        Some(Detail::Availability(changed)) => changed.availability() == Availability::In,
+        None => event.kind == "probation",
         Some(Detail::RolloutBegan(began)) => began.rollback_of.is_none(),
         Some(
             Detail::RolloutMoved(_)
-            | Detail::RolloutEnded(_)
             | Detail::WaveStarted(_)
             | Detail::WaveSoaked(_)
             | Detail::Staged(_)
-            | Detail::Granted(_)
             | Detail::HostMoved(_)
             | Detail::Retiring(_)
             | Detail::Retired(_),

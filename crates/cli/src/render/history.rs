@@ -1,38 +1,119 @@
 //! The text output of `history`.
 
+use std::collections::BTreeSet;
+
 use api::{
+    application::Push,
     enum_label,
-    v1::{HistoryResponse, Rollout, RolloutKind},
+    v1::{HistoryResponse, Operator, Rollout, RolloutKind},
 };
-use model::RolloutId;
+use model::{RolloutId, fleet::Provenance};
 
 use super::{
     ids::short,
-    paint::Paint,
+    live,
+    paint::{Paint, truncate},
     stale,
     table::Table,
     text::{by, date},
 };
 
-pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
-    let mut text = stale::banner(history, paint);
-    if history.rollouts.is_empty() {
-        text.push_str("no rollouts yet");
-        return text;
+const COMMIT_DIGITS: usize = 7;
+/// On a terminal, a longer name would leave no room for the commit's subject.
+const NAME_WIDTH: usize = 12;
+
+pub(crate) fn history(history: &HistoryResponse, details: bool, paint: Paint) -> String {
+    let table = match history.rollouts.first() {
+        None => "no rollouts yet".to_owned(),
+        Some(first) if details || first.service == api::SYSTEM => rollouts(history, paint),
+        Some(_) => pushes(&history.rollouts, paint),
+    };
+    stale::banner(history, paint) + &table
+}
+
+/// A row for each push.
+fn pushes(all: &[Rollout], paint: Paint) -> String {
+    let width = live::width();
+    let mut table = Table::new(["", "started (UTC)", "result", "version", "by", "change"]);
+    for push in Push::group(all) {
+        let rollout = push.decisive();
+        // The row of the undone push already says that it was rolled back.
+        let is_undone =
+            |it: &Rollout| Some(it.id) == rollout.rollback_of && it.exit_code() != Some(0);
+        if rollout.exit_code() == Some(0) && all.iter().any(is_undone) {
+            continue;
+        }
+
+        let result = push.state_of(rollout);
+        let (version, change) = version_and_change(&push, all);
+        let name = rollout.by.as_ref().map(Operator::attribution).unwrap_or_default();
+        table.row([
+            RolloutId(rollout.id).to_string(),
+            date(rollout.began_ms)["YYYY-".len().."YYYY-MM-DD hh:mm".len()].to_owned(),
+            painted(&result, rollout, paint),
+            version,
+            if width.is_some() { truncate(&name, NAME_WIDTH) } else { name },
+            // Backticks would mark a command as our suggestion.
+            change.replace('`', "'"),
+        ]);
+
+        let mut seen = BTreeSet::new();
+        for rollout in push.rollouts() {
+            let state = push.state_of(rollout);
+            if state != result {
+                table.note(&format!("{}: {state}", rollout.service));
+            }
+            for note in notes(rollout).into_iter().filter(|it| seen.insert(it.clone())) {
+                table.note(&note);
+            }
+        }
     }
+
+    // Notes are indented. They are wrapped later, instead of cut.
+    let fit = |line: &str| match width {
+        Some(width) if !line.starts_with(' ') => truncate(line, width),
+        _ => line.to_owned(),
+    };
+    table.text(paint).lines().map(fit).collect::<Vec<_>>().join("\n")
+}
+
+/// The commit, or else the release, in a form that `rollback --to` accepts; and a description.
+fn version_and_change(push: &Push<'_>, all: &[Rollout]) -> (String, String) {
+    let rollout = push.decisive();
+    // A rollback or a restart records no commit, but the push of its release has.
+    let mut earlier =
+        all.iter().filter(|it| it.id <= rollout.id && release(it) == release(rollout));
+    let origin = earlier.find_map(|it| it.provenance.clone()).unwrap_or_default();
+    let is_dirty = origin.git_rev.ends_with(Provenance::DIRTY);
+    let version = if is_dirty || origin.git_rev.is_empty() {
+        release(rollout)
+    } else if Provenance::describe_revision(&origin.git_rev) == origin.git_rev {
+        origin.git_rev
+    } else {
+        origin.git_rev.chars().take(COMMIT_DIGITS).collect()
+    };
+
+    let mut action = kind(rollout);
+    let services: Vec<_> = push.rollouts().iter().map(|it| it.service.as_str()).collect();
+    if all.iter().any(|it| !services.contains(&it.service.as_str())) {
+        action = format!("{action} ({})", services.join(", "));
+    } else if rollout.kind() == RolloutKind::Push && !origin.subject.is_empty() {
+        action.clear();
+    }
+    let subject = if is_dirty { "uncommitted changes".to_owned() } else { origin.subject };
+    let reason = rollout.by.as_ref().map(|by| by.reason.clone()).unwrap_or_default();
+    let parts: Vec<_> = [action, subject, reason].into_iter().filter(|it| !it.is_empty()).collect();
+    (version, parts.join(": "))
+}
+
+/// A row for each service's rollout.
+fn rollouts(history: &HistoryResponse, paint: Paint) -> String {
     let mut table = Table::new(["", "started (UTC)", "kind", "release", "state", "by"]);
     let has_several =
         history.rollouts.iter().any(|rollout| rollout.service != history.rollouts[0].service);
     for rollout in &history.rollouts {
         let id = RolloutId(rollout.id);
-        let release =
-            rollout.target.as_ref().map_or_else(|| "none".to_owned(), |release| short(&release.id));
-        let state = rollout.state();
-        let state = match rollout.exit_code() {
-            Some(0) => paint.good(&state),
-            Some(_) => paint.bad(&state),
-            None => paint.busy(&state),
-        };
+        let state = Push::of(rollout, &history.rollouts).state_of(rollout);
         let by = rollout.by.as_ref().map(by).unwrap_or_default();
         let by = match &rollout.provenance {
             Some(provenance) => format!("{by}, from {provenance}"),
@@ -42,24 +123,39 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
             if has_several { format!("{id} {}", rollout.service) } else { id.to_string() },
             date(rollout.began_ms),
             kind(rollout),
-            release,
-            state,
+            release(rollout),
+            painted(&state, rollout, paint),
             by,
         ]);
-        for (verb, decisions) in
-            [("approved", &rollout.approvals), ("overridden", &rollout.overrides)]
-        {
-            for decision in decisions {
-                let person = decision.by.as_ref().map(self::by).unwrap_or_default();
-                table.note(&format!("{} {verb} by {person}", decision.gate));
-            }
-        }
-        if let Some(probation) = rollout.probation.as_ref().filter(|it| it.has_failed()) {
-            table.note(&probation.text);
-        }
-        rollout.fired_alarm.iter().for_each(|alarm| table.note(&format!("alarm {alarm} fired")));
+        notes(rollout).iter().for_each(|note| table.note(note));
     }
-    text + &table.text(paint)
+    table.text(paint)
+}
+
+fn release(rollout: &Rollout) -> String {
+    rollout.target.as_ref().map_or_else(|| "none".to_owned(), |release| short(&release.id))
+}
+
+fn painted(state: &str, rollout: &Rollout, paint: Paint) -> String {
+    match rollout.exit_code() {
+        Some(0) => paint.good(state),
+        Some(_) => paint.bad(state),
+        None => paint.busy(state),
+    }
+}
+
+fn notes(rollout: &Rollout) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (verb, decisions) in [("approved", &rollout.approvals), ("overridden", &rollout.overrides)]
+    {
+        for decision in decisions {
+            let person = decision.by.as_ref().map(by).unwrap_or_default();
+            notes.push(format!("{} {verb} by {person}", decision.gate));
+        }
+    }
+    notes.extend(rollout.probation.iter().filter(|it| it.has_failed()).map(|it| it.text.clone()));
+    notes.extend(rollout.fired_alarm.iter().map(|alarm| format!("alarm {alarm} fired")));
+    notes
 }
 
 fn kind(rollout: &Rollout) -> String {

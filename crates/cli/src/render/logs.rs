@@ -31,6 +31,8 @@ pub(super) struct Columns {
     host: usize,
     multi_instance: BTreeSet<(ServiceName, String)>,
     shows_times: bool,
+    /// The date of the last line with a short prefix.
+    day: String,
 }
 
 /// A time in RFC 3339: "2026-11-21T14:03:59.120Z".
@@ -54,6 +56,8 @@ impl Printer {
             for line in log_lines(service.as_str(), batch) {
                 let _ = writeln!(text, "{line}");
             }
+        } else if self.has_short_log_prefix() {
+            text = self.columns.short_lines(service, batch, self.paint);
         } else {
             let label = self.columns.label(service, batch, self.paint);
             for line in &batch.lines {
@@ -65,12 +69,21 @@ impl Printer {
         self.write(text.trim_end_matches('\n'));
     }
 
+    /// Scripts rely on the columns of piped lines.
+    fn has_short_log_prefix(&self) -> bool {
+        self.live.is_some() && !self.details
+    }
+
     pub(crate) fn log_gap(&mut self, service: &ServiceName, gap: &LogGap) {
         let text = if self.json {
             log_gap(service.as_str(), gap).to_string()
         } else {
             let log_key = gap.from.clone().unwrap_or_default().log_key();
-            let time = self.columns.time(None, false, self.paint);
+            let time = if self.has_short_log_prefix() {
+                String::new()
+            } else {
+                self.columns.time(None, false, self.paint)
+            };
             let name = pad(service.as_str(), self.columns.service);
             format!(
                 "{time}{name} {} {}",
@@ -165,6 +178,35 @@ impl Printer {
 }
 
 impl Columns {
+    /// Lines such as "14:03:59 web h1 │ listening", below a heading for each day.
+    fn short_lines(&mut self, service: &ServiceName, batch: &LogLines, paint: Paint) -> String {
+        let kind = match &batch.task {
+            Some(task) => format!(" {task}"),
+            None if batch.restored => " old release".to_owned(),
+            None if batch.stream() == LogStream::Serve => String::new(),
+            None => format!(" {}", enum_label::<LogStream>(batch.stream)),
+        };
+        let host = self.host(service, &batch.log_key());
+        let label = format!("{} {host}{kind} │", pad(service.as_str(), self.service));
+
+        let mut text = String::new();
+        for line in &batch.lines {
+            let mut prefix = label.clone();
+            if self.shows_times {
+                let time = line.at_ms.map(timestamp).unwrap_or_default();
+                let (day, clock) = time.split_once('T').unwrap_or(("", "-"));
+                if !day.is_empty() && day != self.day {
+                    day.clone_into(&mut self.day);
+                    let _ = writeln!(text, "{}", paint.faint(&format!("{day} (UTC)")));
+                }
+                prefix = format!("{clock:8.8}{}{label}", if line.estimated { '~' } else { ' ' });
+            }
+            let message = line_text(line, batch.restored, paint);
+            let _ = writeln!(text, "{} {message}", paint.faint(&prefix));
+        }
+        text
+    }
+
     /// The time column and the space after it, if times are shown.
     fn time(&self, at_ms: Option<u64>, estimated: bool, paint: Paint) -> String {
         if !self.shows_times {

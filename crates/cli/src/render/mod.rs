@@ -221,7 +221,8 @@ impl Printer {
     }
 
     pub(crate) fn history(&mut self, history: &HistoryResponse) {
-        self.print(|| json::history(history), |paint| history::history(history, paint));
+        let details = self.details;
+        self.print(|| json::history(history), |paint| history::history(history, details, paint));
     }
 
     pub(crate) fn hosts(&mut self, cluster: &ClusterShowResponse, status: &StatusResponse) {
@@ -332,7 +333,8 @@ impl Printer {
         pushed: &PushResponse,
         waits: bool,
     ) {
-        self.deploy.is_brief = self.live.is_some() && !services.iter().any(ServiceName::is_system);
+        self.deploy.is_brief =
+            self.live.is_some() && !self.details && !services.iter().any(ServiceName::is_system);
         self.deploy.timeline.includes_request = !pushed.joined;
         pushed.warnings.iter().for_each(|warning| warn(warning));
         if self.json {

@@ -87,18 +87,19 @@ pub(crate) fn wrap(text: &str, width: Option<usize>, indent: usize) -> String {
 }
 
 fn wrap_line(line: &str, width: usize, indent: usize) -> String {
-    let suggests_command =
-        !line.contains(GUTTER) && words(line).any(|word| command(word).is_some());
+    if let Some((margin, _)) = line.split_once(GUTTER) {
+        return fold_output(line, width, columns(margin).min(width / 2));
+    }
+
+    let suggests_command = words(line).any(|word| command(word).is_some());
     if (columns(line) <= width && !suggests_command) || command(line.trim_start()).is_some() {
         return line.to_owned();
     }
-    // Repeat the gutter, so that wrapped program output cannot be mistaken for the CLI's own.
-    let gutter = if line.contains(GUTTER) { format!("{GUTTER} ") } else { String::new() };
     let mut out = String::new();
     let mut used = 0;
     let mut at_line_start = true;
     for word in words(line) {
-        let command = command(word).filter(|_| suggests_command);
+        let command = command(word);
         let needed = columns(word) + usize::from(!at_line_start);
         let is_full = width < used + needed && columns(word) > 0;
         if !out.trim().is_empty() && (is_full || command.is_some()) {
@@ -106,8 +107,7 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
             out.truncate(trimmed_len);
             out.push('\n');
             out.push_str(&" ".repeat(indent + if command.is_some() { 2 } else { 0 }));
-            out.push_str(&gutter);
-            (used, at_line_start) = (indent + columns(&gutter), true);
+            (used, at_line_start) = (indent, true);
         }
         if !at_line_start {
             out.push(' ');
@@ -123,6 +123,23 @@ fn wrap_line(line: &str, width: usize, indent: usize) -> String {
         at_line_start = false;
     }
     out
+}
+
+/// Breaks a program's line at the last column, so that markers such as `^^^` stay aligned. Repeats
+/// the gutter, so that the rest cannot be mistaken for the CLI's own output.
+fn fold_output(line: &str, width: usize, margin: usize) -> String {
+    let mut rows = Vec::new();
+    let mut row = String::new();
+    for c in line.chars() {
+        row.push(c);
+        if columns(&row) > width {
+            row.pop();
+            rows.push(row);
+            row = format!("{:margin$}{GUTTER} {c}", "");
+        }
+    }
+    rows.push(row);
+    rows.join("\n")
 }
 
 /// Splits a backticked command into its text and its trailing escape sequences. Drops trailing
@@ -216,7 +233,7 @@ mod tests {
         );
         assert_eq!(
             render("  │ a long line of output that says to run `deployinator status`"),
-            "  │ a long line of output that says to\n        │ run `deployinator status`"
+            "  │ a long line of output that says to r\n  │ un `deployinator status`"
         );
     }
 

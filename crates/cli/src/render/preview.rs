@@ -30,7 +30,9 @@ const HOSTS_SHOWN: usize = 12;
 
 pub(crate) fn text(response: &PreviewPushResponse, paint: Paint) -> String {
     let all = || [response].into_iter().chain(&response.also);
-    let plans: String = all().map(|it| plan(it, paint)).collect();
+    // The services of a push start together.
+    let is_gated = all().any(has_closed_start);
+    let plans: String = all().map(|it| plan(it, is_gated, paint)).collect();
     // Take the outcome from a service that would change, not from one that already runs the
     // release.
     let changing = all().find(|it| !it.waves.is_empty()).unwrap_or(response);
@@ -48,13 +50,13 @@ fn assets(response: &PreviewPushResponse) -> Option<String> {
     Some(format!("the files in {folder} become public before the first host is updated"))
 }
 
-fn plan(response: &PreviewPushResponse, paint: Paint) -> String {
+fn plan(response: &PreviewPushResponse, is_gated: bool, paint: Paint) -> String {
     let release = response.release.as_ref().map(|release| &*release.id).unwrap_or_default();
     let mut text = format!(
         "{} to {}: {}\n",
         paint.strong(&short(release)),
         paint.strong(&response.service),
-        describe_start(response)
+        describe_start(response, is_gated)
     );
     let mut line = |label: &str, value: &str| {
         if !value.is_empty() {
@@ -131,13 +133,16 @@ fn plan(response: &PreviewPushResponse, paint: Paint) -> String {
     text
 }
 
-fn describe_start(response: &PreviewPushResponse) -> String {
-    let rollout = RolloutId(response.other.unwrap_or_default());
-    let is_over = response.waves.is_empty() && response.end() == PreviewEnd::Over;
-    let is_gated = response.gates.iter().any(|gate| {
+fn has_closed_start(response: &PreviewPushResponse) -> bool {
+    response.gates.iter().any(|gate| {
         gate.state() == GateState::Closed
             && matches!(gate.at(), GatePoint::Start | GatePoint::Unspecified)
-    });
+    })
+}
+
+fn describe_start(response: &PreviewPushResponse, is_gated: bool) -> String {
+    let rollout = RolloutId(response.other.unwrap_or_default());
+    let is_over = response.waves.is_empty() && response.end() == PreviewEnd::Over;
     let mut text = match response.start() {
         PreviewStart::Now if is_gated => "would be staged now, and then wait".to_owned(),
         PreviewStart::Now => "would start immediately".to_owned(),
@@ -308,7 +313,9 @@ mod tests {
                 state: GateState::Closed.into(),
                 ..Default::default()
             }];
-            assert_eq!(describe_start(&response).contains("then wait"), waits, "{at:?}");
+            response.also = vec![preview(3, &End::Held)];
+            let text = text(&response, Paint { colored: false });
+            assert_eq!(text.matches("then wait").count(), if waits { 2 } else { 0 }, "{at:?}");
         }
     }
 

@@ -10,9 +10,18 @@ use serde_json::json;
 use super::{Printer, ids::shortened, warn};
 
 impl Printer {
-    /// Says that the push is on probation, or has failed it. Returns whether it is still on it.
-    pub(crate) fn probations(&mut self, status: &StatusResponse, push: RolloutId) -> bool {
-        let mut is_running = false;
+    /// Says that the push is on probation, or has failed it. `watch_command` follows the push.
+    pub(crate) fn probations(
+        &mut self,
+        status: &StatusResponse,
+        push: RolloutId,
+        watch_command: Option<&str>,
+    ) {
+        if let Some(now_live) = self.deploy.now_live.take() {
+            self.progress(&now_live);
+        }
+
+        let mut running = Vec::new();
         for service in &status.services {
             match &service.probation {
                 Some(it) if it.rollout != push.0 => (),
@@ -20,14 +29,20 @@ impl Printer {
                     warn(&it.summary());
                     break;
                 }
-                Some(it) => {
-                    self.progress(&format!("{} {}", service.service, it.text));
-                    is_running = true;
-                }
+                Some(it) => running.push((&service.service, &it.text)),
                 None => (),
             }
         }
-        is_running
+
+        let Some((_, first)) = running.first() else { return };
+        if running.len() > 1 && running.iter().all(|(_, text)| text == first) {
+            self.progress(&format!("the release {first}"));
+        } else {
+            running.iter().for_each(|(service, text)| self.progress(&format!("{service} {text}")));
+        }
+        if let Some(command) = watch_command.filter(|_| !self.deploy.is_brief) {
+            self.progress(&format!("to wait for its end: `{command} --until stable`"));
+        }
     }
 
     pub(crate) fn probation_ended(

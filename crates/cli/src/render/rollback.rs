@@ -9,8 +9,15 @@ use serde_json::json;
 use super::{Printer, date, short, warn};
 
 impl Printer {
-    /// Prints a plan that starts no rollout.
-    pub(crate) fn rollback_plan(&mut self, plan: &RevertPlan, dry_run: bool) {
+    /// Prints plans that start no rollout.
+    pub(crate) fn rollback_plans(&mut self, plans: &[RevertPlan], dry_run: bool) {
+        plans.iter().for_each(|plan| self.rollback_plan(plan, dry_run));
+        if dry_run {
+            self.progress("nothing was changed (dry run)");
+        }
+    }
+
+    fn rollback_plan(&mut self, plan: &RevertPlan, dry_run: bool) {
         if self.json {
             plan.warnings.iter().for_each(|warning| warn(warning));
         }
@@ -35,15 +42,8 @@ impl Printer {
                 "dry_run": dry_run,
             })
         };
-        let end = dry_run.then(|| "nothing was changed (dry run)".to_owned());
         self.print(json, |_| {
-            plan.text
-                .iter()
-                .cloned()
-                .chain(warnings(plan))
-                .chain(end)
-                .collect::<Vec<_>>()
-                .join("\n")
+            plan.text.iter().cloned().chain(warnings(plan)).collect::<Vec<_>>().join("\n")
         });
     }
 

@@ -1,6 +1,6 @@
 //! Text output for events and rollouts, and shared formatting helpers.
 
-use std::fmt::Write as _;
+use std::{collections::BTreeMap, fmt::Write as _};
 
 use api::{
     enum_label,
@@ -90,6 +90,7 @@ pub(crate) fn rollout_started(
 
 pub(crate) fn ended(
     ended: &Ended,
+    states: &BTreeMap<String, String>,
     is_system: bool,
     took: Option<String>,
     log_commands: &[&str],
@@ -109,6 +110,7 @@ pub(crate) fn ended(
     for service in &ended.services {
         let outcome =
             service.outcome.map_or_else(|| "not finished".to_owned(), enum_label::<Outcome>);
+        let outcome = states.get(&service.service).unwrap_or(&outcome);
         let _ = write!(text, "\n  {}: {outcome}", service.service);
     }
     if let Some(rollback) = ended.rollback {
@@ -128,7 +130,6 @@ pub(crate) fn ended(
     if !ended.next.is_empty() {
         let _ = write!(text, "\n  next: {}", choices(&ended.next, "    "));
     }
-    let _ = write!(text, "\n  {}", paint.faint(&format!("exit code {}", ended.exit())));
     text
 }
 

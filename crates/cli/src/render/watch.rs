@@ -1,5 +1,7 @@
 //! The streamed output of `watch`, `--wait` and `events`.
 
+use std::collections::BTreeMap;
+
 use api::v1::{Ended, Event, Gap, StatusResponse};
 use model::{RolloutId, ServiceName};
 
@@ -10,9 +12,9 @@ impl Printer {
         if self.json {
             self.write(&json::event(event).to_string());
         } else {
-            let service = event.service.as_ref().filter(|_| self.names_services);
-            let sentence = service.map(|name| format!("{name}: ")).unwrap_or_default()
-                + &ids::shortened(&event.text);
+            let sentence =
+                event.service.as_ref().map(|name| format!("{name}: ")).unwrap_or_default()
+                    + &ids::shortened(&event.text);
             let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
             self.wrapped_line(&text, text::EVENT_INDENT);
         }
@@ -28,9 +30,17 @@ impl Printer {
         }
     }
 
-    pub(crate) fn live_status(&mut self, status: &StatusResponse) {
+    /// Removes the live view of a good rollout, because its result says the same.
+    pub(crate) fn erase_live_view(&mut self) {
+        if let Some(live) = self.live.as_mut().filter(|_| self.deploy.is_brief) {
+            live.draw("");
+        }
+    }
+
+    /// A replay has no live view, because the status is not that of its time.
+    pub(crate) fn live_status(&mut self, status: &StatusResponse, is_replay: bool) {
         self.names_services = status.services.len() > 1;
-        if let Some(live) = &mut self.live {
+        if let Some(live) = self.live.as_mut().filter(|_| !is_replay) {
             let mut status = status.clone();
             let shown_services: Vec<String> =
                 status.services.iter().map(|it| it.service.clone()).collect();
@@ -78,7 +88,13 @@ impl Printer {
         self.wrapped_line(&line, 4);
     }
 
-    pub(crate) fn ended(&mut self, service: &ServiceName, ended: &Ended) {
+    /// `states` describes the services of a joint push better than their outcomes do.
+    pub(crate) fn ended(
+        &mut self,
+        service: &ServiceName,
+        ended: &Ended,
+        states: &BTreeMap<String, String>,
+    ) {
         self.end_live_view();
         if self.json {
             self.write(&json::ended(ended).to_string());
@@ -86,11 +102,27 @@ impl Printer {
             let took = self
                 .deploy
                 .timeline
-                .summary(self.deploy.started.elapsed(), self.names_services)
+                .summary(self.deploy.started.elapsed(), self.names_services && self.details)
                 .filter(|_| ended.exit() == 0);
-            let ended = self.deploy.failures.record_result(service, ended);
+            let mut ended = self.deploy.failures.record_result(service, ended);
+            let is_short = ended.exit() == 0 && !self.details;
+            if is_short {
+                ended.services.clear();
+            }
+            if let Some(now_live) = self.deploy.now_live.take().filter(|_| ended.reason.is_empty())
+            {
+                ended.reason = now_live;
+            }
+
             let log_commands = self.deploy.failures.commands();
-            let text = text::ended(&ended, service.is_system(), took, &log_commands, self.paint);
+            let mut text =
+                text::ended(&ended, states, service.is_system(), took, &log_commands, self.paint);
+            if !is_short {
+                text = format!(
+                    "{text}\n  {}",
+                    self.paint.faint(&format!("exit code {}", ended.exit()))
+                );
+            }
             let text = lay_out(&text, live::width(), 6);
             self.write(text.trim_end());
         }

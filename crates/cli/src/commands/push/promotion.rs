@@ -25,7 +25,7 @@ pub(super) struct Promotion {
     /// The services that run the release in the source fleet. Not empty.
     pub(super) services: Vec<ServiceName>,
     pub(super) release: Release,
-    provenance: Provenance,
+    pub(super) provenance: Provenance,
 }
 
 impl Promotion {
@@ -76,7 +76,9 @@ impl Promotion {
         let mut provenance = pushes.find_map(|rollout| rollout.provenance).unwrap_or_default();
         if let Some(git_rev) =
             status.service(services[0].as_str()).and_then(|it| it.git_rev.clone())
+            && git_rev != provenance.git_rev
         {
+            provenance.subject.clear();
             provenance.git_rev = git_rev;
         }
         Ok(Self {

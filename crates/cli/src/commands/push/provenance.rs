@@ -99,7 +99,7 @@ async fn from_label(label: &str, project: &Path) -> Option<String> {
     Some(label)
 }
 
-fn one_line(value: &str) -> Option<String> {
+pub(super) fn one_line(value: &str) -> Option<String> {
     let value: String = value.chars().filter(|letter| !letter.is_control()).collect();
     let value = &value[..value.floor_char_boundary(LIMIT_BYTES)];
     (!value.is_empty()).then(|| value.to_owned())
@@ -152,6 +152,15 @@ mod tests {
         project.write("Dockerfile");
         assert_eq!(from_label(&foreign, project.path()).await, None);
         assert_eq!(from_label(&project.head, project.path()).await.as_ref(), Some(&project.head));
+    }
+
+    #[tokio::test]
+    async fn subject_is_read_only_for_a_known_hash() {
+        let project = checkout::tests::Project::new().await;
+        assert_eq!(subject(project.path(), &project.head).await.as_deref(), Some("first"));
+        for git_rev in ["", "HEAD", "--all", &"1".repeat(40)] {
+            assert_eq!(subject(project.path(), git_rev).await, None);
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod condition;
 mod held;
 mod probation;
 mod release;
+mod states;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,7 +19,7 @@ use api::{
 use model::{RolloutId, ServiceName};
 
 use self::channel::UnpushedRelease;
-pub(crate) use self::condition::IfDown;
+pub(crate) use self::{condition::IfDown, states::service_states};
 use super::{reader, wait::POLL_INTERVAL, witness};
 use crate::{
     args::{Until, Wait},
@@ -218,11 +219,12 @@ async fn follow_to_end(
             // others have passed their soak, and their status reports may lag behind.
             let is_unchanged =
                 |it: &&ServiceStatus| options.has_ended || !state.changed.contains(&it.service);
+            context.printer.erase_live_view();
             context.printer.end_live_view();
             options.if_down.check(state.status.with_system().filter(is_unchanged))?;
             if state.was_active || options.outlives_reader {
                 let changed = state.status.services.iter().filter(|it| !is_unchanged(it));
-                changed.for_each(|service| context.printer.completed(service));
+                context.printer.completed(&changed.collect::<Vec<_>>());
             }
             if options.release.is_some() && options.has_ended {
                 state
@@ -245,6 +247,7 @@ async fn stream_until_done(
     let service = &options.service;
     let mut rollout = options.rollout;
     let mut held_snapshots = 0;
+    let mut is_replay = rollout.is_some() && !options.outlives_reader;
     while let Some(step) = watch.next().await? {
         let mut soaked = false;
         if let Step::Item(_) = step {
@@ -257,7 +260,8 @@ async fn stream_until_done(
             }
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
             Step::Item(Item::Picture(mut snapshot)) => {
-                context.printer.live_status(&snapshot);
+                is_replay &= !snapshot.stale && !is_open(&snapshot, rollout);
+                context.printer.live_status(&snapshot, is_replay);
                 state.status = snapshot.clone();
                 rollout = rollout.or_else(|| active_rollout(&snapshot, service));
                 state.was_active |=
@@ -279,7 +283,7 @@ async fn stream_until_done(
                         context.printer.held(service, id, &holds, &watch_command(service, rollout));
                         return Ok(StreamEnd::Reached(Exit::Halted));
                     }
-                    if options.until != Until::Held || held_snapshots == 0 {
+                    if !is_replay && (options.until != Until::Held || held_snapshots == 0) {
                         context.printer.gate_holds(&holds);
                         context.printer.blockers(&holds);
                     }
@@ -314,6 +318,11 @@ async fn stream_until_done(
         format!("watch {service}: the stream ended before the rollout did"),
         Some(&next),
     ))
+}
+
+fn is_open(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
+    let mut open = status.with_system().flat_map(|it| it.active.iter().chain(&it.next));
+    open.any(|it| rollout == Some(RolloutId(it.id)) || rollout == Some(it.watched_id()))
 }
 
 fn active_rollout(status: &StatusResponse, service: &ServiceName) -> Option<RolloutId> {

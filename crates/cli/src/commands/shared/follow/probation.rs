@@ -1,5 +1,7 @@
 //! Reports a rollout's result and its probation, and waits for that with `--until stable`.
 
+use std::collections::BTreeMap;
+
 use api::{
     Exit,
     v1::{Ended, Probation, RolloutKind},
@@ -7,7 +9,9 @@ use api::{
 use model::{RolloutId, ServiceName};
 use tokio::time::{Instant, sleep};
 
-use super::{FollowOptions, FollowState, IfDown, StreamEnd, stream_until_done, watch_command};
+use super::{
+    FollowOptions, FollowState, IfDown, StreamEnd, service_states, stream_until_done, watch_command,
+};
 use crate::{
     args::Until,
     commands::{
@@ -31,22 +35,24 @@ pub(super) async fn follow(
         Until::Canary | Until::Held | Until::Done => None,
     };
     let Some(push) = push else {
-        context.printer.ended(&service, ended);
-        if context.printer.probations(&state.status, id) {
-            let command = watch_command(&service, Some(id));
-            context.printer.progress(&format!("to wait for its end: `{command} --until stable`"));
-        }
+        let states = if ended.exit() == 0 || ended.services.is_empty() {
+            BTreeMap::new()
+        } else {
+            service_states(context, service.as_str(), id.0).await
+        };
+        context.printer.ended(&service, ended, &states);
+        context.printer.probations(&state.status, id, Some(&watch_command(&service, Some(id))));
         return Ok(ended.exit());
     };
     options.rollout = Some(push);
 
-    context.printer.probations(&state.status, push);
+    context.printer.probations(&state.status, push, None);
     state.awaits_probation = true;
     let Some(probation) = wait_for_end(context, &service, push, state).await? else {
         render::warn(&format!(
             "{push} has no probation: only a push gets one, if its policy sets probation"
         ));
-        context.printer.ended(&service, ended);
+        context.printer.ended(&service, ended, &BTreeMap::new());
         return Ok(Exit::Done.code());
     };
     state.awaits_probation = false;
