@@ -32,7 +32,8 @@ impl v1::DatabaseBackup {
     pub fn caveat(&self) -> Option<String> {
         match self.failed.first() {
             Some(failed) => {
-                Some(format!("may be damaged: {} of {} had failed", failed.program, failed.release))
+                let program = crate::format::program(&failed.program);
+                Some(format!("may be damaged: {program} of {} had failed", failed.release))
             }
             None if self.unproven => {
                 Some("contains the migration of a rollout that had not completed".into())

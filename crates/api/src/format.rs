@@ -111,6 +111,12 @@ pub fn seconds(ms: u64) -> String {
     }
 }
 
+/// Names a database program for people. The API says `bin/migrate` for any migration command.
+#[must_use]
+pub fn program(name: &str) -> &str {
+    if name == "bin/migrate" { "the migration" } else { name }
+}
+
 /// Joins the first `shown` names, followed by "and N more" if there are others.
 #[must_use]
 pub fn join_truncated(names: &[impl AsRef<str>], shown: usize) -> String {

@@ -266,7 +266,7 @@ fn dropped_warnings(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<St
 fn database_effects(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<String> {
     let (RevertAction::RollBack(to) | RevertAction::Deploy(to)) = action else { return Vec::new() };
     let migration =
-        input.service.will_migrate(to).then(|| format!("bin/migrate of {} will run", to.id));
+        input.service.will_migrate(to).then(|| format!("the migration of {} will run", to.id));
     // `Deploy` is a push, which records its own warning about the contract.
     let contract = input
         .service

@@ -98,7 +98,7 @@ fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
             "let the rollout of schema version {generation} complete. If it has, and a restore has undone its contract, schedule that again: `deployinator restart {service_name}`"
         ),
         Rejection::Blocked(Obstacle::Restored { .. }) => format!(
-            "push a release with bin/migrate, or see which earlier release fits: `deployinator status {service_name}`"
+            "push a release with a migration, or see which earlier release fits: `deployinator status {service_name}`"
         ),
         Rejection::Blocked(Obstacle::DiskAhead { service, .. }) => {
             format!("compare the two, and choose one: `deployinator status {service}`")

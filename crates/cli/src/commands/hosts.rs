@@ -86,7 +86,7 @@ async fn drain_or_admit(
             let revision = drain(context, &services, &by, &host).await?;
             let done = Done::for_services("hosts drain", services.clone(), revision);
             let done = done.line(format!(
-                "draining {host} ({service_names}) as soon as it gets a slot; it stays out of service"
+                "draining {host} ({service_names}) as soon as its turn comes; it stays out of service"
             ));
             let next = format!("return it to service: `deployinator hosts admit {host}{scope}`");
             done.next(next)

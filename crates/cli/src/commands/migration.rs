@@ -190,7 +190,7 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     };
     let resolution = Resolution {
         noun: "migration",
-        program: "bin/migrate",
+        program: "the migration",
         current_state: matching.map(crate::render::migration_line).collect(),
         next: next_step(&statuses, &service, &release, verdict),
         service,

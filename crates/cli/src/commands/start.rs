@@ -66,7 +66,7 @@ fn restore_warning(status: &ServiceStatus) -> Option<String> {
         .filter(|_| status.stopped.is_some() && status.active.is_none())?;
     let effect =
         if release.migrates && status.migrations.iter().all(|known| known.release != release.id) {
-            format!("runs bin/migrate of {} on it again", release.id)
+            format!("runs the migration of {} on it again", release.id)
         } else {
             status
                 .is_ahead_of_database()

@@ -69,7 +69,7 @@ pub(crate) fn backup_line(backup: &DatabaseBackup) -> String {
     format!(
         "backup {id}: {name}, taken on {host} at {} UTC, before {} of {}; {schema}",
         date(backup.at_ms),
-        before.program,
+        api::format::program(&before.program),
         before.release
     )
 }
@@ -79,7 +79,8 @@ fn history(database: &Database) -> impl Iterator<Item = String> {
     let failed = database.failed.iter().map(|it| {
         format!(
             "{} of {} did not succeed, and may have changed a part of the database",
-            it.program, it.release
+            api::format::program(&it.program),
+            it.release
         )
     });
     failed.chain(database.backups.iter().rev().map(backup_line))

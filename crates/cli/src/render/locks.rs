@@ -7,7 +7,7 @@ use api::{
 use serde_json::{Value, json};
 
 use super::{
-    ids::short,
+    ids::{program, short},
     paint::Paint,
     stale,
     table::Table,
@@ -77,7 +77,10 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
             other => format!("running {other}"),
         },
         silent_ms: silent_ms(&lock.host),
-        ends_when: ends_when(&lock.host, &format!("{} exits or times out", lock.program_name())),
+        ends_when: ends_when(
+            &lock.host,
+            &format!("{} exits or times out", program(lock.program_name())),
+        ),
     });
     let slots = service.hosts.iter().filter_map(|host| {
         let change = host.change.as_ref()?;
@@ -130,8 +133,8 @@ fn migration_activity(service: &ServiceStatus, holder: &str) -> String {
     let states = service.migrations.iter().filter_map(|migration| migration.state.as_ref());
     let mut running = states.filter(|state| state.word() == MigrationWord::Running);
     match running.find(|state| state.host.as_deref() == Some(holder)).map(|state| state.started) {
-        Some(true) => "running bin/migrate".to_owned(),
-        Some(false) => "bin/migrate not started".to_owned(),
+        Some(true) => "running the migration".to_owned(),
+        Some(false) => "migration not started".to_owned(),
         None => "holding the lock".to_owned(),
     }
 }

@@ -213,7 +213,7 @@ pub(crate) fn service() -> ServiceStatus {
         ],
         holds: vec![Hold {
             name: "host_silent".into(),
-            text: "h2 is unreachable and holds a slot".into(),
+            text: "h2 is unreachable and holds a rollout lock".into(),
             ends_when: "h2 is back or terminated; or `deployinator hosts remove h2 --reason WHY`"
                 .into(),
             lasted_ms: 43_500,

@@ -103,7 +103,7 @@ impl CapacityBudget {
         }
         self.holders.push((host.clone(), PhaseKind::Granted));
         if host_service.availability == Availability::In {
-            self.unavailable.push((host.clone(), "granted".into()));
+            self.unavailable.push((host.clone(), "about to begin".into()));
         }
     }
 }

@@ -326,7 +326,7 @@ impl fmt::Display for HoldReason {
                 write!(f, "{host} needs more signatures: {signed}")
             }
             Self::Secrets { host, missing } => write!(f, "{host} {missing}"),
-            Self::Migrating { host } => write!(f, "{host} is running bin/migrate"),
+            Self::Migrating { host } => write!(f, "{host} is running the migration"),
             Self::MigrationUnknown { host, release, .. } => {
                 write!(f, "the result of the migration of {release} on {host} is unknown")
             }
@@ -334,16 +334,18 @@ impl fmt::Display for HoldReason {
                 write!(f, "the migration of {release} failed on {host}")
             }
             Self::Changing { host, phase: PhaseKind::Granted } => {
-                write!(f, "{host} has a slot, but has not started")
+                write!(f, "{host} has its turn, but has not started")
             }
             Self::Changing { host, phase } => write!(f, "{host} is {}", phase.label()),
             Self::Retiring { host, release } => write!(f, "{release} is still draining on {host}"),
             Self::NoFreeSlot { limit, holders, .. } => {
                 let taken = holders.len();
-                let holders =
-                    holders.iter().map(|(host, phase)| format!("{host} ({})", phase.label()));
+                let holders = holders.iter().map(|(host, phase)| match phase {
+                    PhaseKind::Granted => format!("{host} (about to begin)"),
+                    _ => format!("{host} ({})", phase.label()),
+                });
                 let holders = holders.collect::<Vec<_>>().join(", ");
-                write!(f, "no free slot ({taken} of {limit} held): {holders}")
+                write!(f, "no more hosts may update at once ({taken} of {limit}): {holders}")
             }
             Self::BudgetSpent { out, limit } => {
                 let out = out
@@ -354,7 +356,7 @@ impl fmt::Display for HoldReason {
                 write!(f, "max_unavailable ({limit}) is reached; out of service: {out}")
             }
             Self::HostSilent { host, holds_slot: true } => {
-                write!(f, "{host} is unreachable and holds a slot")
+                write!(f, "{host} is unreachable and holds a rollout lock")
             }
             Self::HostSilent { host, holds_slot: false } => {
                 write!(f, "{host} is unreachable, and counts as out of service")
@@ -363,7 +365,7 @@ impl fmt::Display for HoldReason {
                 write!(f, "{host} is unreachable and holds the migration lock")
             }
             Self::HostStuck { host, reason } => {
-                write!(f, "{host} failed to roll back, and keeps its slot: {reason}")
+                write!(f, "{host} failed to roll back, and keeps its rollout lock: {reason}")
             }
             Self::HostFailed { host, reason } => {
                 write!(f, "the release already failed on {host}: {reason}")

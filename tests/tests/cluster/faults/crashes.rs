@@ -273,7 +273,7 @@ async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
             };
             web.holds.iter().any(|hold| {
                 silent(hold)
-                    && hold.text.contains("holds a slot")
+                    && hold.text.contains("holds a rollout lock")
                     && hold.ends_when.contains("locks break")
             })
         })

@@ -83,7 +83,10 @@ async fn advice_breaks_a_dead_hosts_migration_lock() -> Result<()> {
     fixture.wait_at(witness, "a hold names the silent host", silent).await?;
 
     let text = run(&fixture, "status web").await?.text;
-    assert!(text.contains("holds the migration lock") && !text.contains("holds a slot"), "{text}");
+    assert!(
+        text.contains("holds the migration lock") && !text.contains("holds a rollout lock"),
+        "{text}"
+    );
     let text = follow_advice(&fixture, &text, "locks break").await?;
     follow_advice(&fixture, &text, "migration resolve").await?;
     // The dead host counts as unavailable until it is removed.

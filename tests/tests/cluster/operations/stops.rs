@@ -70,7 +70,7 @@ async fn concurrent_drains_take_all_slots_atomically() -> Result<()> {
         run_ok(&fixture, &[0], "hosts drain h1"),
         run_ok(&fixture, &[1], "hosts drain h2")
     )?;
-    wait_for_output(&fixture, "status jobs", "no free slot").await?;
+    wait_for_output(&fixture, "status jobs", "no more hosts may update").await?;
     let status = fixture.fleet.status().await?;
     assert!(
         web(&status).context("missing web")?.hosts.iter().all(|host| host.change.is_none()),
@@ -102,7 +102,7 @@ async fn drain_waits_for_a_running_migration() -> Result<()> {
         &[],
         0,
         "hosts drain h1 --wait --timeout 3s",
-        (75, "bin/migrate is still running there"),
+        (75, "the migration is still running there"),
     )
     .await
     .map(drop)

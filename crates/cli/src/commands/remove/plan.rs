@@ -204,7 +204,7 @@ impl<'a> Plan<'a> {
             (None, Some(lock)) => (
                 format!(
                     "{name} cannot be removed while {} runs on {}",
-                    lock.program_name(),
+                    api::format::program(lock.program_name()),
                     lock.host
                 ),
                 format!("wait until it has ended: `deployinator status {name}`"),

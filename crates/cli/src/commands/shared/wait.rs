@@ -63,7 +63,7 @@ impl Goal {
             _ if migrates && self == Self::Out => {
                 format!(
                     "{} is still running there",
-                    service.migration_lock.as_ref()?.program_name()
+                    api::format::program(service.migration_lock.as_ref()?.program_name())
                 )
             }
             // The host's last report is from before the request, and still says that it waits for

@@ -50,7 +50,7 @@ pub enum Warning {
         "the last host with before_migrate is gone, so migrations of {service} now run without a backup"
     )]
     NoBackup { service: ServiceName },
-    #[error("the database was restored, and this runs bin/migrate of {release} on it again")]
+    #[error("the database was restored, and this runs the migration of {release} on it again")]
     MigratesAgain { release: ReleaseId },
     #[error("{other} uses the same releases, but is not part of this migration{} push them together: `deployinator push RELEASE{}`",
         if *is_partner { ". They share a database, so" } else { ", which runs once for each separate push. If they share a database," }, service_flags(services))]

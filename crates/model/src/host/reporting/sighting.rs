@@ -218,7 +218,7 @@ impl Host {
             }
             (_, Some(Step::Soaking)) if self.has_soaked(now) => "the probe to pass",
             (_, Some(Step::Soaking)) => "the soak to end",
-            (_, Some(Step::Idle) | None) => "a new slot",
+            (_, Some(Step::Idle) | None) => "its next turn",
         };
         let condition = format!("{condition}{}", self.batch_suffix());
         let is_paused = change.phase.step() == Some(Step::Soaking) && self.wait.not_in_service > 0;

@@ -61,7 +61,7 @@ impl Hold {
                 "; or, if you do not trust the host, discard only its changes: ",
                 exclude_all(Some(host))
             ],
-            HoldReason::Migrating { .. } => advice!["bin/migrate exits or times out"],
+            HoldReason::Migrating { .. } => advice!["the migration exits or times out"],
             HoldReason::RunningTask { task, .. } => advice![format!("{task} exits or times out")],
             HoldReason::Gate { wait } => self.gate_advice(wait),
             HoldReason::System { wait } => wait.ends_when(),
@@ -87,13 +87,13 @@ impl Hold {
             HoldReason::NoFreeSlot { drained, holders, .. } => match &drained[..] {
                 [] => {
                     advice![
-                        "a host releases its slot; list the holders: ",
+                        "one of these hosts finishes; list their locks: ",
                         Remedy::ListLocks(service_name())
                     ]
                 }
                 [host, ..] => {
                     let others = if drained.len() < holders.len() {
-                        "another host releases its slot, or "
+                        "another host finishes, or "
                     } else {
                         ""
                     };
@@ -117,7 +117,7 @@ impl Hold {
             HoldReason::HostSilent { holds_slot: true, host } => or_remove(
                 &reachable_again(host),
                 Some(host),
-                "force-release its slot",
+                "force-release its lock",
                 break_slot(host),
             ),
             HoldReason::MigratorSilent { host } => or_remove(
@@ -131,7 +131,7 @@ impl Hold {
             }
             HoldReason::HostStuck { host, .. } => self.host_advice(
                 &format!("{host} is healthy again, or "),
-                "force-release its slot",
+                "force-release its lock",
                 break_slot(host),
             ),
             HoldReason::HostFailed { host, .. } => {

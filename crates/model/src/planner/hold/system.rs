@@ -71,7 +71,7 @@ impl SystemWait {
                 Remedy::Remove(None)
             ],
             Self::Changing(_) => advice![
-                "the host has kept the system or gone back; see its slot: ",
+                "the host has kept the system or gone back; see its lock: ",
                 Remedy::ListLocks(ServiceName::system())
             ],
             Self::SystemFirst(host) => advice![
