@@ -15,11 +15,14 @@ mod hold_guide;
 mod identity;
 mod render;
 
-use std::process::ExitCode;
+use std::{
+    io::{IsTerminal as _, Write as _},
+    process::ExitCode,
+};
 
-use clap::FromArgMatches as _;
+use clap::{FromArgMatches as _, error::ErrorKind};
 
-use self::args::Arguments;
+use self::args::{Arguments, Command, Policy};
 
 /// Parses the process's arguments, and runs the command.
 #[must_use]
@@ -28,7 +31,7 @@ pub fn main(version: &'static str) -> ExitCode {
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => {
-            let error = args::add_suggestions(error);
+            let error = improve(error);
             let code =
                 if error.use_stderr() { api::Exit::Usage.code() } else { api::Exit::Done.code() };
             // There is nowhere to report a failed write.
@@ -47,9 +50,29 @@ pub fn main(version: &'static str) -> ExitCode {
             }
         };
     let json = arguments.is_json();
+    let saves_policy = matches!(arguments.command, Command::Policy(Policy::Show(_)))
+        && !json
+        && !std::io::stdout().is_terminal();
     let code = runtime.block_on(commands::run(arguments)).unwrap_or_else(|failure| {
         failure::print(&failure, json);
+        if saves_policy {
+            // An empty file would be a valid policy, which removes all gates.
+            let _ =
+                writeln!(std::io::stdout(), "This is not a policy, because `policy show` failed.");
+        }
         failure.exit.code()
     });
     ExitCode::from(code)
+}
+
+/// Shortens the help unless all of it was asked for, or adds suggestions to an error.
+fn improve(error: clap::Error) -> clap::Error {
+    let words: Vec<String> =
+        std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+    let wants_short_help =
+        error.kind() == ErrorKind::DisplayHelp && words.iter().any(|word| word == "-h");
+    if wants_short_help || words.is_empty() {
+        return args::short_parser().try_get_matches().err().unwrap_or(error);
+    }
+    args::add_suggestions(error, &words)
 }

@@ -15,7 +15,7 @@ use crate::support::{
     run, send_end,
 };
 
-const POLICY: &str = r#"
+pub(crate) const POLICY: &str = r#"
 max_unavailable = "25%"
 wave = "50%"
 order = "zone"

@@ -2,7 +2,7 @@
 
 use std::{io::ErrorKind, process::Stdio};
 
-use api::fake::FakeAgent;
+use api::{Operation, fake::FakeAgent, v1};
 use tempfile::NamedTempFile;
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
@@ -100,10 +100,14 @@ async fn empty_policy_on_standard_input_is_confirmed_on_the_terminal() {
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
-async fn on_a_terminal_only_an_empty_policy_needs_confirmation() {
-    for (text, option, input, code) in
-        [("", "", "no\n", 5), ("", "", "yes\n", 0), ("", "--yes", "", 0), ("canary = 1", "", "", 0)]
-    {
+async fn on_a_terminal_removing_a_gate_needs_confirmation() {
+    for (text, option, input, code) in [
+        ("", "", "no\n", 5),
+        ("", "", "yes\n", 0),
+        ("", "--yes", "", 0),
+        ("canary = 1", "", "no\n", 5),
+        (gates::POLICY, "", "", 0),
+    ] {
         let (agent, file) = gated_agent_and_file(text).await;
         let arguments = format!("policy set {} {option}", file.path().display());
         let Some(output) = on_terminal(&agent, &arguments, input).await else { return };
@@ -111,4 +115,63 @@ async fn on_a_terminal_only_an_empty_policy_needs_confirmation() {
         assert_eq!(output.out.contains("type yes"), !input.is_empty(), "{}", output.out);
         assert_eq!(operations(&agent).len(), usize::from(code == 0));
     }
+}
+
+fn policies_set(agent: &FakeAgent) -> Vec<(String, v1::Policy)> {
+    let policy = |operation| match operation {
+        Operation::SetPolicy(it) => (it.service, it.policy.unwrap()),
+        other => panic!("{other:?}"),
+    };
+    operations(agent).into_iter().map(policy).collect()
+}
+
+#[tokio::test]
+async fn setting_one_key_keeps_the_others() {
+    let (agent, _) = gated_agent_and_file("").await;
+    for (setting, code) in [
+        ("deadlines.healthy=7s", 0),
+        ("canary=3", 0),
+        ("sook=1s", 64),
+        ("soak=", 64),
+        ("gate.name=x", 64),
+    ] {
+        let output = run(&[&agent], &["policy", "set", setting]).await;
+        assert_eq!(output.code, Some(code), "{setting}: {}", output.err);
+    }
+
+    let before = gates::status(&[]).services[0].effective_policy();
+    let expected = [
+        v1::Policy { healthy_deadline_ms: Some(7000), ..before.clone() },
+        v1::Policy { canary: Some(3), ..before },
+    ];
+    assert_eq!(policies_set(&agent), expected.map(|policy| ("web".to_owned(), policy)));
+}
+
+#[tokio::test]
+async fn each_shown_policy_returns_to_its_service() {
+    let mut status = gates::status(&[]);
+    status.services.push(v1::ServiceStatus { service: "worker".into(), ..Default::default() });
+    let [web, worker] = [0, 1]
+        .map(|at| (status.services[at].service.clone(), status.services[at].effective_policy()));
+    let agent = agent_with_statuses(vec![status]).await;
+    let file = NamedTempFile::new().unwrap();
+    let path = file.path().to_str().unwrap();
+    std::fs::write(path, run(&[&agent], &["policy", "show"]).await.out).unwrap();
+
+    run(&[&agent], &["policy", "set", path]).await;
+    run(&[&agent], &["policy", "set", path, "worker"]).await;
+    assert_eq!(run(&[&agent], &["policy", "set", path, "blog"]).await.code, Some(64));
+    assert_eq!(policies_set(&agent), [web, worker.clone(), worker]);
+}
+
+#[tokio::test]
+async fn output_of_a_failed_show_is_not_a_policy() {
+    let refusing = agent_with_statuses(vec![gates::status(&[])]).await;
+    refusing.script().statuses.clear();
+    refusing.script().status = Some(Err(api::refusal::rejected("no", None)));
+    let (agent, file) =
+        gated_agent_and_file(&run(&[&refusing], &["policy", "show"]).await.out).await;
+
+    let output = run(&[&agent], &["policy", "set", file.path().to_str().unwrap()]).await;
+    assert_eq!((output.code, operations(&agent).len()), (Some(64), 0), "{}", output.err);
 }

@@ -69,7 +69,7 @@ pub(crate) use self::{
     fleets::*,
     freeze::*,
     gate::*,
-    help::{parser, with_examples},
+    help::{parser, short_parser, with_examples},
     history::*,
     hosts::*,
     init::*,
@@ -157,6 +157,10 @@ pub(crate) struct GlobalOptions {
     /// Print every host, step and id, instead of a summary.
     #[arg(long, global = true, display_order = 901)]
     pub(crate) details: bool,
+    /// Ask nothing: confirm what the command does, and decline optional extras.
+    // Commands that need a confirmation also declare it, so that their help shows it.
+    #[arg(long, global = true, display_order = 901)]
+    pub(crate) yes: bool,
     /// Output format. `json` prints one object, or one per line for a stream.
     #[arg(long, global = true, display_order = 901, hide_possible_values = true, value_name = "text|json", value_enum, default_value_t = Output::Text)]
     pub(crate) output: Output,

@@ -10,20 +10,18 @@ use super::{OperatorArgs, ServiceArg, ServiceFilter};
 pub(crate) enum Policy {
     /// Print the policy of a service, as TOML for `policy set`.
     Show(ServiceFilter),
-    /// Replace the policy of a service.
+    /// Replace the policy of a service, or change one key.
     Set(PolicySet),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PolicySet {
-    /// TOML file with the whole policy, or - for standard input. Missing keys are reset to their
-    /// defaults.
+    /// TOML file with the whole policy, - for standard input, or one key to change. Keys that a file
+    /// lacks are reset to their defaults.
+    #[arg(value_name = "FILE|KEY=VALUE")]
     pub(crate) file: PathBuf,
     #[command(flatten)]
     pub(crate) service_arg: ServiceArg,
-    /// Do not ask before an empty file removes gates or alarms.
-    #[arg(long)]
-    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) by: OperatorArgs,
 }

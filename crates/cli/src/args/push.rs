@@ -8,7 +8,8 @@ use super::{OperatorArgs, ServiceList, Wait};
 
 #[derive(Debug, Args)]
 pub(crate) struct Push {
-    /// The release: a directory with a deployinator.toml or bin/serve, a .tar.zst, .tar.gz, .tar
+    /// The release: a folder, archive, Nix store path or container image.
+    /// That is, a directory with a deployinator.toml or bin/serve, a .tar.zst, .tar.gz, .tar
     /// or single executable (local, or at s3://BUCKET/KEY or https://HOST/PATH), or a Nix store
     /// path or a link to one, such as ./result. Or a container image: docker-daemon:NAME,
     /// podman:NAME, docker://REGISTRY/NAME, the output of `docker save`, or an OCI layout. Local

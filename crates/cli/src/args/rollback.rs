@@ -7,8 +7,8 @@ use super::{OperatorArgs, ServiceList, Wait};
 /// Arguments of a rollback to a completed release.
 #[derive(Debug, Args)]
 pub(crate) struct Rollback {
-    /// Release to roll back to: an id, a git revision, or a prefix of either. Default: the
-    /// previous completed release, skipping any that was itself rolled back.
+    /// Rollout, commit or release id to roll back to, from `history`. A prefix of a commit or id is
+    /// enough. Default: the previous completed release, skipping any that was itself rolled back.
     #[arg(long, value_name = "RELEASE")]
     pub(crate) to: Option<String>,
     /// Roll back only if the service is still on this release; otherwise do nothing and exit

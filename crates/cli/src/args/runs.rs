@@ -19,7 +19,8 @@ pub(crate) enum Runs {
     /// Print the output of a detached command, and exit with its exit code, or with 75 while it
     /// runs.
     Logs {
-        /// The run's id.
+        /// The run's id, or the name of a job for its latest run.
+        #[arg(value_name = "RUN|JOB")]
         run: String,
         #[command(flatten)]
         service_arg: ServiceArg,

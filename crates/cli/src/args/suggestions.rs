@@ -1,6 +1,11 @@
 //! Suggests our commands when a user types a command of another tool.
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{
+    CommandFactory as _,
+    error::{ContextKind, ContextValue, ErrorKind},
+};
+
+use super::Arguments;
 
 /// Commands of other tools, and our closest equivalents. An exact equivalent is an alias instead.
 const SUGGESTIONS: &[(&[&str], &[&str])] = &[
@@ -24,19 +29,44 @@ const SUGGESTIONS: &[(&[&str], &[&str])] = &[
     (&["migrate", "migrations"], &["migration show"]),
     (&["config", "settings", "set"], &["policy show", "policy set"]),
     (&["backup", "restore"], &["cluster backup", "recover", "cluster recover"]),
+    (&["domain", "domains", "site", "sites"], &["status", "setup"]),
+    (&["release", "releases"], &["history"]),
+    (&["job", "jobs", "cron"], &["status", "runs list"]),
 ];
 
-/// Adds suggestions to an unknown-command error.
-pub(crate) fn add_suggestions(mut error: clap::Error) -> clap::Error {
+/// Subcommands of similar meaning. Only those that the parent command has are suggested.
+const SYNONYMS: &[&[&str]] = &[
+    &["rm", "delete", "destroy", "remove", "unset", "lift", "uninstall"],
+    &["ls", "list", "show", "get", "info", "status"],
+    &["add", "create", "set", "edit"],
+    &["cancel", "kill", "stop", "abort"],
+    &["undo", "revert", "rollback"],
+];
+
+/// Adds suggestions to an unknown-command error. `words` are the program's arguments.
+pub(crate) fn add_suggestions(mut error: clap::Error, words: &[String]) -> clap::Error {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return error;
     }
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;
     };
+    let root = Arguments::command();
+    let parent =
+        words.iter().take_while(|word| *word != typed).find_map(|word| root.find_subcommand(word));
+
     let typed = typed.to_lowercase();
-    let found = SUGGESTIONS.iter().find(|(theirs, _)| theirs.contains(&typed.as_str()));
-    if let Some((_, ours)) = found {
+    let mut ours: Vec<&str> = Vec::new();
+    if let Some(parent) = parent {
+        let similar = SYNONYMS.iter().find(|group| group.contains(&typed.as_str()));
+        let names = parent.get_subcommands().map(clap::Command::get_name);
+        ours.extend(names.filter(|name| similar.is_some_and(|group| group.contains(name))));
+    } else if let Some((_, found)) =
+        SUGGESTIONS.iter().find(|(theirs, _)| theirs.contains(&typed.as_str()))
+    {
+        ours.extend(*found);
+    }
+    if !ours.is_empty() {
         let ours = ours.iter().map(|verb| (*verb).to_owned()).collect();
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(ours));
     }
@@ -48,12 +78,19 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::args::Arguments;
 
     fn error_for(input: &str) -> String {
+        let words: Vec<String> = input.split(' ').map(str::to_owned).collect();
         let input = ["deployinator"].into_iter().chain(input.split(' '));
-        add_suggestions(Arguments::try_parse_from(input).expect_err("unknown subcommand"))
+        add_suggestions(Arguments::try_parse_from(input).expect_err("unknown subcommand"), &words)
             .to_string()
+    }
+
+    #[test]
+    fn suggestions_belong_to_the_parent_command() {
+        let error = error_for("--fleet prod secrets rm KEY");
+        assert!(error.contains("'unset'") && !error.contains("uninstall"), "{error}");
+        assert!(!error_for("policy rm").contains("remove"));
     }
 
     #[test]

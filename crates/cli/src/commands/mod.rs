@@ -59,9 +59,7 @@ use model::{
 use self::shared::{connection, session};
 pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
-    args::{
-        Arguments, Command, Gate, GlobalOptions, Hosts, OperatorArgs, OverrideArgs, Policy, System,
-    },
+    args::{Arguments, Command, Gate, GlobalOptions, Hosts, OperatorArgs, OverrideArgs, System},
     failure::Failure,
     render::{Done, Printer},
 };
@@ -78,6 +76,7 @@ pub(crate) struct Context {
 pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let json = arguments.is_json();
     let Arguments { common, command } = arguments;
+    shared::confirm::set_yes(common.yes);
     if session::folder_of(&common).is_some() {
         crate::render::suggest_recover();
     }
@@ -100,9 +99,9 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     );
     let client =
         if needs_no_client { Client::new(Vec::new()) } else { connection::client(&common).await? };
-    // JSON and `policy show` must round-trip, so they escape control characters instead of
+    // JSON and policies must round-trip, so they escape control characters instead of
     // replacing them.
-    let is_exact = json || matches!(command, Command::Policy(Policy::Show(_)));
+    let is_exact = json || matches!(command, Command::Policy(_));
     let client = if is_exact { client } else { client.for_printing() };
     let shows_host_details = match &command {
         Command::Status(args) => json || args.all,

@@ -1,6 +1,8 @@
 //! `policy`: shows and sets a service's rollout policy.
 
-use std::path::Path;
+mod text;
+
+use std::{collections::BTreeMap, path::Path};
 
 use api::{
     Exit, Operation,
@@ -9,8 +11,11 @@ use api::{
 use model::{Policy, RolloutId, ServiceName, fleet::since, policy::DEFAULTS};
 
 use super::{
-    Context, operator,
-    shared::{application::for_each, confirm, fleet_level, input},
+    Context, check_quorum, into_service, operator,
+    shared::{
+        application::{for_each, keep_project},
+        confirm, fleet_level, input,
+    },
     status_exit_code,
 };
 use crate::{
@@ -27,18 +32,69 @@ pub(super) async fn run(context: &mut Context, args: args::Policy) -> Result<u8,
 }
 
 async fn show(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure> {
-    let status = context.client.status(args.name().as_ref()).await?;
+    let named = args.name();
+    let mut status = context.client.status(named.as_ref()).await?;
+    if named.is_none() && !context.json {
+        keep_project(&mut status);
+    }
     context.printer.policies(&status);
     Ok(status_exit_code(&status))
 }
 
 async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
-    let file = PolicyFile::read(&args.file)?;
-    fleet_level::require(context, fleet_level::policy_feature(&file.policy)).await?;
-    let services = context.services(args.service_arg.name()).await?;
-    file.confirm_removals(context, &services, !args.yes).await?;
-    file.check_setup_keys(context, &services).await?;
-    for_each(&services, async |service| set_for(context, service, &file.policy, &args).await).await
+    let files = new_policies(context, &args).await?;
+    let mut services = Vec::new();
+    let mut policies = BTreeMap::new();
+    for (names, file) in &files {
+        fleet_level::require(context, fleet_level::policy_feature(&file.policy)).await?;
+        file.confirm_removals(context, names, true).await?;
+        file.check_setup_keys(context, names).await?;
+        services.extend_from_slice(names);
+        policies.extend(names.iter().map(|name| (name, &file.policy)));
+    }
+    for_each(&services, async |service| {
+        set_for(context, service.clone(), policies[&service], &args).await
+    })
+    .await
+}
+
+/// The policies that the arguments describe, each with the services that get it.
+async fn new_policies(
+    context: &Context,
+    args: &PolicySet,
+) -> Result<Vec<(Vec<ServiceName>, PolicyFile)>, Failure> {
+    let named = args.service_arg.name();
+    let path = &args.file;
+    let mut files = Vec::new();
+    if let Some((key, value)) =
+        path.to_str().and_then(|it| it.split_once('=')).filter(|_| !path.exists())
+    {
+        for service in context.services(named).await? {
+            let status = context.client.status(Some(&service)).await?;
+            check_quorum(&status, &format!("set the policy of {service}"))?;
+            let current = into_service(status, &service).unwrap_or_default().effective_policy();
+            let text = text::with_key(&render::policy_file(&current), key, value)?;
+            files.push((vec![service], PolicyFile::parse(&text, path)?));
+        }
+        return Ok(files);
+    }
+
+    let text = text::read(path)?;
+    let sections = text::sections(&text);
+    if sections.len() < 2 {
+        let file = PolicyFile::parse(&text, path)?;
+        return Ok(vec![(context.services(named).await?, file)]);
+    }
+    let all = || sections.iter().map(|(service, _)| service.clone()).collect::<Vec<_>>();
+    for service in context.services(named.map_or_else(all, |named| vec![named])).await? {
+        let Some((_, text)) = sections.iter().find(|(name, _)| *name == service) else {
+            let text =
+                format!("{} has several policies, but none of {service}", text::source_name(path));
+            return Err(Failure::new(Exit::Usage, text, Some("keep only the one to set")));
+        };
+        files.push((vec![service], PolicyFile::parse(text, path)?));
+    }
+    Ok(files)
 }
 
 async fn set_for(
@@ -85,23 +141,30 @@ async fn set_for(
 /// A valid policy file.
 pub(super) struct PolicyFile {
     pub(super) policy: Policy,
-    /// The file has no keys, as after a failed `policy show > FILE`.
+    /// The file has no keys.
     is_empty: bool,
     is_stdin: bool,
     keys: toml::Table,
 }
 
 impl PolicyFile {
-    /// Reports all of the file's errors at once, and warns of likely mistakes.
+    /// Reads a file with one policy.
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
-        let source_name = if input::is_stdin(path) {
-            "standard input".to_owned()
-        } else {
-            path.display().to_string()
-        };
-        let text = input::text(path).map_err(|why| {
-            Failure::new(Exit::Usage, format!("read the policy {source_name}: {why}"), None)
-        })?;
+        let text = text::read(path)?;
+        if text::sections(&text).len() > 1 {
+            let text = format!("{} has the policies of several services", text::source_name(path));
+            return Err(Failure::new(
+                Exit::Usage,
+                text,
+                Some("apply it with `deployinator policy set FILE`"),
+            ));
+        }
+        Self::parse(&text, path)
+    }
+
+    /// Reports all of the file's errors at once, and warns of likely mistakes.
+    fn parse(text: &str, path: &Path) -> Result<Self, Failure> {
+        let source_name = text::source_name(path);
         let is_empty =
             text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'));
         if is_empty {
@@ -109,7 +172,7 @@ impl PolicyFile {
                 "the policy {source_name} is empty: every key is reset to its default"
             ));
         }
-        let policy = config::policy(&text, &source_name).map_err(|problems| {
+        let policy = config::policy(text, &source_name).map_err(|problems| {
             let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             let next = "edit a copy of the current policy, which has every key: `deployinator policy show`";
             Failure::new(Exit::Usage, problems.join("\n  "), Some(next))
@@ -165,7 +228,7 @@ impl PolicyFile {
         Ok(())
     }
 
-    /// Names the gates and alarms that an empty file removes. With `should_ask`, a user on a
+    /// Names the gates and alarms that the file removes. With `should_ask`, a user on a
     /// terminal must confirm that.
     pub(super) async fn confirm_removals(
         &self,
@@ -173,29 +236,34 @@ impl PolicyFile {
         services: &[ServiceName],
         should_ask: bool,
     ) -> Result<(), Failure> {
-        if !self.is_empty {
-            return Ok(());
-        }
+        let kept = guards(&self.policy.clone().into());
         let mut removes_any = false;
         for service in services {
             let Some(status) = context.try_status(service).await else { continue };
-            let current = status.effective_policy();
-            let gates = current.gates.iter().map(|gate| format!("gate {}", gate.name));
-            let alarms = current.alarms.iter().map(|alarm| format!("alarm {}", alarm.name));
-            let removed: Vec<String> = gates.chain(alarms).collect();
+            let mut removed = guards(&status.effective_policy());
+            removed.retain(|guard| !kept.contains(guard));
             if !removed.is_empty() {
-                let text =
-                    format!("the empty policy removes from {service}: {}", removed.join(", "));
+                let text = format!("this policy removes from {service}: {}", removed.join(", "));
                 render::warn(&model::output::sanitize(&text));
                 removes_any = true;
             }
         }
+
+        // An empty file is rarely meant, so it needs an answer even on a terminal in CI.
+        let is_confirmed =
+            if self.is_empty { context.options.yes } else { confirm::is_unattended() };
         if removes_any
             && should_ask
+            && !is_confirmed
             && (confirm::can_prompt() || (self.is_stdin && confirm::has_terminal()))
         {
-            confirm::prompt("set an empty policy")?;
+            confirm::prompt("remove gates or alarms")?;
         }
         Ok(())
     }
+}
+
+fn guards(policy: &api::v1::Policy) -> Vec<String> {
+    let gates = policy.gates.iter().map(|gate| format!("gate {}", gate.name));
+    gates.chain(policy.alarms.iter().map(|alarm| format!("alarm {}", alarm.name))).collect()
 }

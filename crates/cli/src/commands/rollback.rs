@@ -41,6 +41,7 @@ struct Snapshot {
 pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
     let Rollback { to, from, quarantine, with_staged_secrets, urgent, dry_run, services, wait, by } =
         args;
+    let argument = services.named.clone();
     let services = context.services_to_roll_back(&services).await?;
     if quarantine && !dry_run && by.reason.trim().is_empty() {
         return Err(Failure::new(
@@ -59,7 +60,9 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     } else {
         IfDown::Warn
     };
-    let mut snapshot = Snapshot::read(context, &services).await?;
+    let mut snapshot = Snapshot::read(context, &services)
+        .await
+        .map_err(|failure| suggest_to(failure, argument))?;
     if with_staged_secrets {
         fleet_level::check_at_least(
             since::ORDERED_SECRETS,
@@ -104,12 +107,13 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
         }
         let mut plans = plans?;
         snapshot.add_job_changes(&mut plans);
+        let drops_push = is_plain && snapshot.warn_of_blocked_push(&mut plans);
         if dry_run || plans.iter().all(|plan| plan.action() == RevertAction::Nothing && !quarantine)
         {
             context.printer.rollback_plans(&plans, dry_run);
             return snapshot.check_unchanged(&plans, if_down);
         }
-        confirm_surprises(&mut plans, with_staged_secrets)?;
+        confirm_surprises(&mut plans, drops_push, with_staged_secrets)?;
         request.basis = precondition(&snapshot.status, &services[0]);
         let result = match snapshot.is_legacy() {
             true => legacy::send(context, &snapshot, &request, &plans).await,
@@ -132,9 +136,28 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     }
 }
 
+/// Points to `--to` if the fleet refuses an argument that looks like a target.
+fn suggest_to(mut failure: Failure, argument: Option<ServiceName>) -> Failure {
+    let is_target =
+        |name: &str| name.parse::<RolloutId>().is_ok() || name.split('-').any(lookup::is_hash);
+    if let Some(target) =
+        argument.filter(|it| failure.exit == Exit::Rejected && is_target(it.as_str()))
+    {
+        failure.next =
+            Some(format!("if that is the target: `deployinator rollback --to {target}`"));
+    }
+    failure
+}
+
 /// Asks on a terminal if the rollback may not do what the user expects.
-fn confirm_surprises(plans: &mut [RevertPlan], with_staged_secrets: bool) -> Result<(), Failure> {
-    let question = if plans.iter().any(|plan| plan.follows_undo) {
+fn confirm_surprises(
+    plans: &mut [RevertPlan],
+    drops_push: bool,
+    with_staged_secrets: bool,
+) -> Result<(), Failure> {
+    let question = if drops_push {
+        "roll back the running release"
+    } else if plans.iter().any(|plan| plan.follows_undo) {
         "go back a second release"
     } else if !with_staged_secrets && plans.iter().any(|plan| !plan.kept_secrets.is_empty()) {
         "roll back with the current secrets"
@@ -215,6 +238,22 @@ impl Snapshot {
         }
     }
 
+    /// Adds a warning if a plain rollback does more than cancel the open push. Returns whether it did.
+    fn warn_of_blocked_push(&self, plans: &mut [RevertPlan]) -> bool {
+        for plan in plans.iter_mut().filter(|plan| plan.action() == RevertAction::RollBack) {
+            let service = &plan.service;
+            let active = self.status.service(service).and_then(|it| it.active.as_ref());
+            if let Some(blocked) = active.filter(|it| !it.is_undo()) {
+                plan.warnings.push(format!(
+                    "this also rolls back the release that is running. To cancel only {}, use `deployinator abort {service}` instead",
+                    RolloutId(blocked.id)
+                ));
+                return true;
+            }
+        }
+        false
+    }
+
     /// The result of a rollback that starts no rollout.
     fn check_unchanged(&self, plans: &[RevertPlan], if_down: IfDown) -> Result<u8, Failure> {
         let unchanged = plans.iter().filter(|plan| plan.action() == RevertAction::Nothing);
@@ -275,7 +314,12 @@ impl Snapshot {
         let service_status = self.status.service(service.as_str());
         let action = format!("roll back {service}");
         let hint = format!("list past releases: `deployinator history {service}`");
-        let matching = lookup::known_releases(service_status, history, input, &action, &hint)?;
+        let matching = lookup::known_releases(service_status, history, input, &action, &hint)
+            .or_else(|failure| {
+                let mut rollouts = self.services.iter().flat_map(|(_, history)| &history.rollouts);
+                let named = rollouts.find(|it| RolloutId(it.id).to_string() == input);
+                named.and_then(|it| it.target.as_ref()).map(|target| vec![target]).ok_or(failure)
+            })?;
         if !is_from {
             return Ok(lookup::only(&matching, input, &action)?.id.clone());
         }

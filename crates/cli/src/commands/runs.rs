@@ -6,13 +6,22 @@ use model::{HostId, ServiceName};
 use super::{
     Context,
     shared::{
+        application,
         run_console::{self, Masking, exit_code},
         run_hosts::{self, Hosts, host_of},
     },
 };
 use crate::{args::Runs, failure::Failure, render};
 
-pub(super) async fn run(context: &mut Context, args: Runs) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context, mut args: Runs) -> Result<u8, Failure> {
+    if let Runs::Logs { run, service_arg, .. } = &mut args
+        && host_of(run).is_err()
+    {
+        let (service, latest) = latest_run(context, service_arg.name(), run).await?;
+        service_arg.service = Some(service);
+        *run = latest;
+    }
+
     let (Runs::List { service_arg, .. }
     | Runs::Logs { service_arg, .. }
     | Runs::Stop { service_arg, .. }) = &args;
@@ -49,6 +58,38 @@ pub(super) async fn run(context: &mut Context, args: Runs) -> Result<u8, Failure
             Ok(0)
         }
     }
+}
+
+/// The service that has the job, and the id of the job's current or last run.
+async fn latest_run(
+    context: &Context,
+    named: Option<ServiceName>,
+    job: &str,
+) -> Result<(ServiceName, String), Failure> {
+    let mut status = context.client.status(named.as_ref()).await?;
+    if named.is_none() {
+        application::keep_project(&mut status);
+    }
+    let runs = status.services.iter().filter_map(|service| {
+        let job = service.jobs.iter().find(|it| it.job == job)?;
+        let current = job.lock.as_ref().filter(|lock| lock.started).map(|lock| &lock.run);
+        let run = current.or(job.last.as_ref().map(|last| &last.run));
+        Some((service.service.parse::<ServiceName>().ok()?, run))
+    });
+
+    let (text, next) = match &runs.collect::<Vec<_>>()[..] {
+        [(service, Some(run))] => return Ok((service.clone(), (*run).clone())),
+        [_] => (
+            format!("the job {job} has not run yet"),
+            "see when it is due: `deployinator status --all`",
+        ),
+        [] => (
+            format!("{job:?} is not a run's id or a job's name"),
+            "`deployinator runs list` shows both",
+        ),
+        _ => (format!("several services have a job {job}"), "name one with --service"),
+    };
+    Err(Failure::new(Exit::Usage, text, Some(next)))
 }
 
 /// The service that has the run, and a client for the run's host.

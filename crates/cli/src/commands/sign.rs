@@ -52,7 +52,8 @@ async fn sign(context: &mut Context, service: ServiceName, args: &Sign) -> Resul
         content,
     };
     show(&statement, &status, &history.rollouts);
-    if !args.yes {
+    // The parser does not check a `--yes` that precedes the command.
+    if !args.yes || args.what.is_none() {
         if !confirm::can_prompt() {
             let next = "name the rollout or the release, and add --yes";
             return Err(Failure::new(

@@ -25,8 +25,8 @@ impl Printer {
     }
 }
 
-/// Renders each policy below a comment with its service's name. For one service, the output is a
-/// valid policy file.
+/// Renders each policy below a comment with its service's name. `policy set` splits the text at
+/// these comments.
 fn files(status: &StatusResponse) -> String {
     let mut text = String::new();
     if let Some(stale) = status.why_stale() {

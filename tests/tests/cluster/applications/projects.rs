@@ -102,6 +102,30 @@ async fn other_application_is_refused_until_renamed() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn application_name_selects_its_services_unless_a_service_has_it() -> Result<()> {
+    let fixture = start(None).await?;
+    Project::new(&fixture, "v1", "name = 'shop'")?.deploy().await?;
+    Project::new(&fixture, "v2", "name = 'shop'")?.deploy().await?;
+    let outside = Project { fixture: &fixture, folder: "." };
+    for command in ["status", "history", "events", "restart --wait", "rollback --wait"] {
+        let command = format!("{command} shop --output json");
+        let text = outside.assert_exit(&command, 0, &["\"one\"", "\"two\""]).await?;
+        ensure!(!text.contains("\"web\""), "{command}: {text}");
+    }
+    outside.assert_exit("watch shop", 0, &[]).await?;
+    outside.assert_exit("logs shop", 0, &[]).await?;
+    outside.assert_exit("rollback 1a2b3c4", 5, &["rollback --to 1a2b3c4"]).await?;
+
+    let renamed = Project::new(&fixture, "v3", "name = 'one'")?;
+    renamed.assert_exit("rollback shop", 5, &["belongs to the application shop"]).await?;
+    renamed.assert_exit("push . --rename-from shop --wait", 0, &[]).await?;
+    for command in ["status one", "restart one --wait"] {
+        outside.assert_exit(command, 0, &["leaves out two"]).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn first_application_name_prompts_or_warns() -> Result<()> {
     let fixture = start(None).await?;
     Project::new(&fixture, "unnamed", "")?.deploy().await?;

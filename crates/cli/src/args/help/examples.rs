@@ -12,6 +12,7 @@ push ./result --service web --dry-run
 status
 status web --follow
 rollback --wait
+rollback shop --to r12 --wait
 rollback web --to dir-3f0c91a2 --dry-run
 restart web --wait
 secrets set DATABASE_URL --wait
@@ -33,12 +34,14 @@ run web -- bin/rails console
 run web --detach -- bin/backfill
 run --job cleanup
 runs list web
+runs logs nightly-report
 runs logs h1.5f0c2a91d3e7 web --follow
 runs stop h1.5f0c2a91d3e7 web
 events web --follow
 ui
 explain host_silent
 policy show web > policy.toml
+policy set soak=30s web
 policy set policy.toml web
 pause web
 resume web

@@ -1,12 +1,14 @@
 //! The layout of `--help`: commands grouped by task, examples, and the global options shown once.
 
 mod examples;
+mod short;
 
 use std::fmt::Write as _;
 
 use clap::{Args as _, Command, CommandFactory as _, builder::StyledStr};
 
 pub(super) use self::examples::examples;
+pub(crate) use self::short::short_parser;
 use super::{Arguments, GlobalOptions};
 
 /// Every top-level command, under the heading of its task.
@@ -63,7 +65,7 @@ Exit codes:
   130  Interrupted";
 
 const GLOBAL_OPTIONS_HINT: &str =
-    "For global options, such as --fleet and --output, see `deployinator --help`.";
+    "For global options (--fleet, --output, --yes), see `deployinator --help`.";
 
 /// Returns the parser for a terminal.
 pub(crate) fn parser(version: &'static str) -> Command {

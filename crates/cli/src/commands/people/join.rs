@@ -39,7 +39,8 @@ pub(super) fn run(context: &mut Context, args: &Join) -> Result<u8, Failure> {
         return Ok(Exit::Done.code());
     }
     context.printer.done(&request(&fleets)?);
-    while let Some(file) = (confirm::can_prompt() && !context.json).then(ask_for_file).flatten() {
+    let may_ask = confirm::can_prompt() && !context.json && !context.options.yes;
+    while let Some(file) = may_ask.then(ask_for_file).flatten() {
         match accept(&fleets, &file, name) {
             Ok(done) => {
                 context.printer.done(&done);

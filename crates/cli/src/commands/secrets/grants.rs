@@ -80,7 +80,7 @@ pub(super) async fn offer_future_hosts(
         "hosts that join later, as in Auto Scaling, get no secrets of {names} and cannot serve. Once all hosts are replaced, the \
          values are lost. If you trust every host of the fleet, now and later: `{command}`"
     ));
-    if !confirm::has_terminal() || confirm::is_ci() {
+    if !confirm::has_terminal() || confirm::is_unattended() {
         return Ok(());
     }
     if !confirm::ask("type yes to do that now, or no to go on without") {

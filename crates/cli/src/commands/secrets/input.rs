@@ -86,7 +86,7 @@ pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
     }
     parsed.warnings.iter().for_each(|warning| render::warn(&format!("{source}: {warning}")));
     let has_user = confirm::may_ask()
-        || (input::is_stdin(path) && confirm::has_terminal() && !confirm::is_ci());
+        || (input::is_stdin(path) && confirm::has_terminal() && !confirm::is_unattended());
     if parsed.is_ambiguous && has_user {
         confirm::prompt("secrets import")?;
     }

@@ -118,6 +118,13 @@ pub(crate) fn default_services(status: &StatusResponse) -> Result<Vec<ServiceNam
     if defined.is_empty() { Ok(vec![only?]) } else { with_hosts(&defined, status) }
 }
 
+/// In a project's folder, drops the other services from the status.
+pub(crate) fn keep_project(status: &mut StatusResponse) {
+    if let Ok(own) = default_services(status) {
+        status.services.retain(|it| own.iter().any(|name| name.as_str() == it.service));
+    }
+}
+
 /// The services that `./deployinator.toml` defines.
 pub(crate) fn project_services() -> Result<Vec<ServiceName>, Failure> {
     defined_in(Path::new(".")).map_err(|error| {

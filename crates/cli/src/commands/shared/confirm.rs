@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io::{BufRead as _, BufReader, IsTerminal as _, Write as _},
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use api::Exit;
@@ -11,6 +12,8 @@ use crate::{failure::Failure, render};
 
 const DECLINED: &str = "not confirmed; nothing was changed";
 const TERMINAL: &str = "/dev/tty";
+
+static HAS_YES: AtomicBool = AtomicBool::new(false);
 
 /// An action that overrides a safety check.
 pub(crate) struct Override {
@@ -59,7 +62,17 @@ pub(crate) fn has_terminal() -> bool {
 /// Whether to show an optional prompt, which older versions did not have and existing scripts do
 /// not expect. Never in CI, where some runners have a terminal.
 pub(crate) fn may_ask() -> bool {
-    can_prompt() && !is_ci()
+    can_prompt() && !is_unattended()
+}
+
+/// Records `--yes` for all prompts of this process.
+pub(crate) fn set_yes(yes: bool) {
+    HAS_YES.store(yes, Ordering::Relaxed);
+}
+
+/// Whether to behave as in a script, even on a terminal.
+pub(crate) fn is_unattended() -> bool {
+    HAS_YES.load(Ordering::Relaxed) || is_ci()
 }
 
 pub(crate) fn is_ci() -> bool {
