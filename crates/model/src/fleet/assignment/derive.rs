@@ -28,7 +28,22 @@ fn completed_in_use(service: &Service) -> impl Iterator<Item = &Release> {
 impl Service {
     /// The earlier release that hosts keep for a rollback.
     pub(in crate::fleet) fn previous_in_use(&self) -> Option<&Release> {
-        rollback_targets(self).rev().skip(1).find(|release| !self.is_rejected(&release.id))
+        self.earlier_releases().next()
+    }
+
+    /// The upload that becomes the rollback target after a rollback. Once deleted, it could not be
+    /// fetched again. It gives way to a new release, so that a push needs no more disk space.
+    fn second_rollback_target(&self) -> Option<&Release> {
+        let is_new = |release: &&Release| self.completed().iter().all(|it| it.id != release.id);
+        if self.wanted_releases().iter().any(is_new) {
+            return None;
+        }
+        self.earlier_releases().nth(1).filter(|release| release.is_uploaded())
+    }
+
+    /// The targets of successive rollbacks.
+    fn earlier_releases(&self) -> impl Iterator<Item = &Release> {
+        rollback_targets(self).rev().skip(1).filter(|release| !self.is_rejected(&release.id))
     }
 }
 
@@ -265,6 +280,7 @@ impl Fleet {
                 .chain(changing)
                 .chain(&host_service.current)
                 .chain(last)
+                .chain(service.second_rollback_target().filter(|_| !name.is_system()))
                 .chain(queued_upload(service));
             kept.extend(
                 all.map(|release| release.id.clone()).chain(host_service.overlap.retiring.clone()),
