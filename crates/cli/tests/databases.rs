@@ -105,7 +105,7 @@ async fn database_features_require_fleet_level_3() {
 
 #[tokio::test]
 async fn status_shows_remaining_rollback_window() {
-    let output = run(&[&agent_with_statuses(vec![status()]).await], &["status"]).await;
+    let output = run(&[&agent_with_statuses(vec![status()]).await], &["status", "--details"]).await;
     assert_contains(
         &output,
         &[
@@ -127,7 +127,7 @@ async fn status_names_the_backup_that_was_restored() {
     });
     assert_command(
         &agent_with_statuses(vec![status]).await,
-        "status",
+        "status --details",
         0,
         "restored from: web-41.dump (backup 41)",
     )

@@ -34,6 +34,7 @@ async fn fleet_is_selected_by_name_or_default() {
 
     assert_eq!(run_in(home, &["fleets", "use", "prod"]).await.code, Some(0));
     let unnamed = run_in(home, &["status"]).await.out;
+    assert!(unnamed.starts_with("fleet prod  "), "{unnamed}");
     assert!(unnamed.contains("`deployinator "), "{unnamed}");
     let suggested = unnamed.replace("`deployinator ", "`deployinator --fleet prod ");
     assert_eq!(by_name.out, suggested, "hints should name the selected fleet");

@@ -50,7 +50,7 @@ async fn a_pipe_gets_the_status_and_then_only_its_changes() {
     changed.services[0].hosts.remove(2);
     let output = run(
         &[&scripted_agent(vec![fleet::status(), later_status(), changed]).await],
-        &["status", "--follow"],
+        &["status", "--follow", "--details"],
     )
     .await;
     let ["", first, change] = output.out.split("--- ").collect::<Vec<_>>()[..] else {

@@ -237,7 +237,7 @@ async fn status_cuts_a_long_list_but_shows_failures() {
     status.services[1].jobs[99].last_killed_ms = Some(0);
     let agent = agent_with_statuses(vec![status]).await;
 
-    let output = cli(&agent, "status").await;
+    let output = cli(&agent, "status --details").await;
     assert_contains(
         &output,
         &["job mail: last run failed", "job a100: background", "190 more, 0 with a problem"],

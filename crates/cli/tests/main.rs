@@ -18,6 +18,7 @@ mod operating;
 mod policy;
 mod rollback;
 mod screens;
+mod status;
 mod support;
 mod system;
 mod waiting;

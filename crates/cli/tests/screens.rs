@@ -37,7 +37,7 @@ async fn on_terminal(agent: &FakeAgent, arguments: &[&str]) -> String {
     wait_for_exit(script.spawn().expect("failed to start `script`")).await.out.replace('\r', "")
 }
 
-fn hold(why: HoldReason) -> v1::Hold {
+pub(crate) fn hold(why: HoldReason) -> v1::Hold {
     let hold = Hold {
         service: "web".parse().unwrap(),
         rollout: None,
@@ -212,7 +212,7 @@ async fn truncated_follow_screen_keeps_actionable_holds() {
         |number| ServiceStatus { service: format!("app{number}"), ..ServiceStatus::default() };
     tall.services.splice(0..0, (0..60).map(quiet));
     let agent = crate::follow::scripted_agent(vec![tall, fleet::status()]).await;
-    let output = on_terminal(&agent, &["status", "--follow"]).await;
+    let output = on_terminal(&agent, &["status", "--follow", "--details"]).await;
     let [_, tall, small] = output.split("\x1b[H").collect::<Vec<_>>()[..] else {
         panic!("{output}")
     };

@@ -57,7 +57,7 @@ async fn only_account_users_and_fleet_instances_are_admitted() -> Result<()> {
         let impostor = || NewKey::session("host", &first);
         for (identity, arguments, code, expected) in [
             (NewKey::user("engineer"), "whoami", 0, "engineer, admin"),
-            (NewKey::user("guest"), "status", 0, "rollout slots"),
+            (NewKey::user("guest"), "status --details", 0, "rollout slots"),
             (NewKey::user("guest"), "restart web", 5, "aws.guest is known here as viewer"),
             (impostor(), "status", 5, "but the connection comes from"),
             (impostor().in_account(OTHER_ACCOUNT), "status", 5, OTHER_ACCOUNT),

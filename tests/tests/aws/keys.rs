@@ -184,7 +184,7 @@ async fn key_renewal_and_certificates_work_without_sts() -> Result<()> {
     ]);
     expect_exit(&setup.fixture, &impostor, 1, "whoami", (5, "its session is named")).await?;
     let calls = setup.sts_calls().await?;
-    expect_exit(&setup.fixture, &setup.admin, 0, "status", (0, "rollout slots")).await?;
+    expect_exit(&setup.fixture, &setup.admin, 0, "status --details", (0, "rollout slots")).await?;
     assert_eq!(setup.sts_calls().await?, calls, "a known key should need no STS call");
 
     setup.cloud.control.add_fault(&Fault::new("sts:*", FaultKind::Unavailable)).await?;
@@ -282,7 +282,9 @@ async fn second_key_needs_removal_and_restore_drops_keys() -> Result<()> {
     expect_exit(&setup.fixture, &setup.admin, 0, &recover, (0, "was rebuilt")).await?;
     for number in 0..3 {
         setup
-            .wait_for_output(&setup.admin, number, "status", |output| output.contains("cluster r"))
+            .wait_for_output(&setup.admin, number, "status --details", |output| {
+                output.contains("cluster r")
+            })
             .await?;
     }
     assert!(

@@ -205,7 +205,7 @@ async fn status_shows_the_commit_in_the_label() -> Result<()> {
         let config = json!({ "Cmd": ["sleep", "1000"], "Labels": { "org.opencontainers.image.revision": commit } });
         let saved = save(&fixture, &image("one", HEADLESS, &config))?;
         expect_exit(&fixture, &outside_ci, 0, &format!("push {saved} --wait"), (0, "")).await?;
-        wait_for_output(&fixture, "status", &format!("commit: {commit}")).await?;
+        wait_for_output(&fixture, "status --details", &format!("commit: {commit}")).await?;
     }
     assert_eq!(fixture.history_at(0).await?.len(), 1, "the label should not affect the release id");
     Ok(())

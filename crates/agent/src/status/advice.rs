@@ -96,7 +96,7 @@ pub(super) fn after_halt(
             format!("the halt lasts until {condition}")
         }
         Halt::BackupFailed { host, .. } => format!(
-            "bin/migrate was not started. Fix the backup on {host}, and retry: `deployinator resume --service {service}`; \
+            "the migration was not started. Fix the backup on {host}, and retry: `deployinator resume --service {service}`; \
              or give up: `deployinator abort --service {service}`"
         ),
         Halt::WrongSystem { host, .. } => format!(

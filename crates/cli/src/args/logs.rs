@@ -26,7 +26,7 @@ pub(crate) struct Logs {
     /// Show only this attempt: the #N after the release. Each host numbers its own attempts.
     #[arg(long, value_name = "N")]
     pub(crate) attempt: Option<u64>,
-    /// Show only the output of bin/migrate.
+    /// Show only the output of migrations.
     #[arg(long)]
     pub(crate) migration: bool,
     /// Show only lines whose text matches this regular expression. Searches all kept output; with

@@ -8,7 +8,7 @@ use super::ServiceFilter;
 pub(crate) struct Status {
     #[command(flatten)]
     pub(crate) service: ServiceFilter,
-    /// Show one line per host, even in a large fleet, and every job.
+    /// Like `--details`, but list every host and job, even in a large fleet.
     #[arg(long)]
     pub(crate) all: bool,
     /// Exit with 1 if a service is down or degraded, a host serves a wrong release, or a disk is

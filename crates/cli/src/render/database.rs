@@ -16,7 +16,7 @@ use super::{
 /// One line each for the minimum schema version, the services that share the database, the last
 /// backup, the restored backup and the due contracts.
 pub(crate) fn database_lines(database: &Database) -> Vec<String> {
-    let Database { floor, raised_by, floor_backup, partners, contract, .. } = database;
+    let Database { floor, raised_by, floor_backup, partners, .. } = database;
     let mut lines = Vec::new();
     if *floor > 0 {
         let by = raised_by
@@ -33,7 +33,13 @@ pub(crate) fn database_lines(database: &Database) -> Vec<String> {
     }
     lines.extend(database.last_backup_label().map(|name| format!("last backup: {name}")));
     lines.extend(database.restored_backup_label().map(|name| format!("restored from: {name}")));
-    lines.extend(
+    lines.extend(pending_contracts(database));
+    lines
+}
+
+pub(super) fn pending_contracts(database: &Database) -> Vec<String> {
+    let Database { floor, contract, .. } = database;
+    let mut lines = Vec::from_iter(
         contract
             .iter()
             .map(|contract| contract_line(contract) + &rollback_window_hint(contract, *floor)),

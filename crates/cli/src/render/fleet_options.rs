@@ -9,6 +9,13 @@ const PROGRAM: &str = "`deployinator";
 /// The options that selected the fleet.
 static FLEET_OPTIONS: OnceLock<String> = OnceLock::new();
 
+/// The name under which the user knows the fleet. Agents know only the cluster's id.
+pub(super) static FLEET_NAME: OnceLock<String> = OnceLock::new();
+
+pub(crate) fn set_fleet_name(name: String) {
+    let _ = FLEET_NAME.set(name);
+}
+
 /// Sets the options to insert into all suggested commands.
 pub(crate) fn set_fleet_options(options: String) {
     // A process runs only one command, so the first value stays valid.

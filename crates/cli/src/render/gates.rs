@@ -144,7 +144,7 @@ impl Printer {
             let prefix = if names_services { format!("{service}: ") } else { String::new() };
             Hold { text: prefix + &hold.text, ..hold.clone() }
         };
-        let options = RenderOptions { paint: self.paint, width: None, all: false, detailed };
+        let options = RenderOptions { detailed, summary: false, ..self.status_options(false) };
         let mut text = String::new();
         holds::lines(&all.iter().map(named).collect::<Vec<_>>(), options, &mut text);
         text

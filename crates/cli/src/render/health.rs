@@ -31,7 +31,12 @@ pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String>
 }
 
 fn is_fully_healthy(health: &Health) -> bool {
-    health.instances.iter().all(|instance| instance.pid.is_some() && instance.restarts == 0)
+    is_healthy(health) && health.restarts() == 0
+}
+
+pub(super) fn is_healthy(health: &Health) -> bool {
+    health.instances.iter().all(|instance| instance.pid.is_some())
+        && !health.crash_loop
         && health.ready != Some(false)
         && health.probe.as_ref().is_none_or(|probe| probe.passed)
         && health.standing.as_deref().is_none_or(|target_health| target_health == IN_SERVICE)

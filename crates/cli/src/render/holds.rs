@@ -9,7 +9,7 @@ use api::{
 
 use super::{
     ids::shortened,
-    paint::wrap,
+    paint::{truncate, wrap},
     status::RenderOptions,
     text::{join_truncated, seconds},
 };
@@ -17,13 +17,21 @@ use crate::hold_guide;
 
 /// Maximum number of additional hosts to list per hold.
 const MAX_LISTED_HOSTS: usize = 6;
+/// The limit for holds whose text can name every host.
+const MAX_HOST_LIST_COLUMNS: usize = 400;
 
 pub(super) fn lines(all: &[Hold], options: RenderOptions, text: &mut String) {
     let mut line = |line: String| {
         let _ = writeln!(text, "{}", wrap(&shortened(&line), options.width, 4));
     };
-    for group in hold_groups(all) {
+    let mut groups = hold_groups(all);
+    let more = options.cut(&mut groups, |it| it.first.text.replace(it.first.host(), ""));
+    for group in groups {
         let hold = group.first;
+        let mut reason = reason(&group);
+        if options.summary && ["budget_spent", "no_free_slot"].contains(&hold.name.as_str()) {
+            reason = truncate(&reason, MAX_HOST_LIST_COLUMNS);
+        }
         let needs_person = hold.waits_for_person();
         let label = if needs_person {
             options.paint.bad("needs action:")
@@ -32,7 +40,7 @@ pub(super) fn lines(all: &[Hold], options: RenderOptions, text: &mut String) {
         };
         let ends =
             hold.ends_in_ms.map(|ends| format!(", {} left", seconds(ends))).unwrap_or_default();
-        line(format!("  {label} {} ({}{ends})", reason(&group), seconds(hold.lasted_ms)));
+        line(format!("  {label} {reason} ({}{ends})", seconds(hold.lasted_ms)));
         // A person can shorten some waits that would end by themselves, such as the one for a
         // silent host in staging.
         let can_shorten = hold.remedies.iter().any(|remedy| remedy.call != "Abort");
@@ -47,6 +55,7 @@ pub(super) fn lines(all: &[Hold], options: RenderOptions, text: &mut String) {
             line(format!("    for more help: `deployinator explain {}`", hold.name));
         }
     }
+    text.push_str(&more);
 }
 
 pub(super) fn reason(HoldGroup { first, others }: &HoldGroup<'_>) -> String {

@@ -44,7 +44,12 @@ struct Line<'a> {
 }
 
 pub(super) fn lines(service: &ServiceStatus, options: RenderOptions, text: &mut String) {
-    let lines = grouped_lines(service, options);
+    let mut lines = grouped_lines(service, options);
+    let more = options.cut(&mut lines, |line| {
+        let host = line.hosts[0];
+        let failure = host.last_failure.as_ref().map_or("", |it| &it.reason);
+        format!("{} {failure}", host_line(host, service, Paint { colored: false }))
+    });
     let width = lines.iter().map(|line| columns(&line.name)).max().unwrap_or(0);
     for line in &lines {
         let rendered = shortened(&format!("  {}  {}", pad(&line.name, width), line.text));
@@ -61,12 +66,13 @@ pub(super) fn lines(service: &ServiceStatus, options: RenderOptions, text: &mut 
         if !options.detailed {
             continue;
         }
-        let all = options.all || service.hosts.len() <= GROUP_ABOVE;
+        let all = options.all || (!options.summary && service.hosts.len() <= GROUP_ABOVE);
         let health = match line.hosts[..] {
             [host] => health::line(host, all, options.paint),
             _ => None,
         };
-        if let Some(health) = health.or_else(|| highest_memory(&line.hosts, options.paint)) {
+        let memory = highest_memory(&line.hosts, options.paint).filter(|_| !options.summary);
+        if let Some(health) = health.or(memory) {
             let _ = writeln!(text, "{}", wrap(&format!("    {health}"), options.width, 6));
         }
         let [host] = line.hosts[..] else { continue };
@@ -77,6 +83,37 @@ pub(super) fn lines(service: &ServiceStatus, options: RenderOptions, text: &mut 
                 wrap(&describe_failure(service, failure, options.paint), options.width, 6)
             );
         }
+    }
+    text.push_str(&more);
+}
+
+/// Whether the service's own line says all there is to say about this host.
+fn is_ordinary(host: &HostStatus, service: &ServiceStatus) -> bool {
+    let has_news = !host.trouble.is_empty()
+        || host.stage_trouble.is_some()
+        || host.staging.is_some()
+        || host.silent_ms.is_some()
+        || host.last_failure.is_some()
+        || host.parked.is_some()
+        || host.excluded.is_some();
+    if has_news || service.active.is_some() || service.mixed {
+        return false;
+    }
+    if host.change.is_some() {
+        return service.stopped.is_some() && is_parked(host);
+    }
+    if let Some(system) = &host.system {
+        return !system.damaged && !system.drifted && host.waits_for.is_empty();
+    }
+
+    match (&host.current, &service.completed) {
+        _ if host.stands_by => true,
+        (Some(current), Some(completed)) => {
+            current.id == completed.id
+                && host.availability() == Availability::In
+                && host.health.as_ref().is_none_or(health::is_healthy)
+        }
+        (current, completed) => current.is_none() && completed.is_none(),
     }
 }
 
@@ -98,7 +135,7 @@ fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_
             host.last_failure.is_none() && health::line(host, false, options.paint).is_none();
         host.change.is_none() && (is_plain || !options.detailed)
     };
-    for host in &service.hosts {
+    for host in service.hosts.iter().filter(|it| !options.summary || !is_ordinary(it, service)) {
         let text = host_line(host, service, options.paint);
         let alike = lines.iter_mut().find(|line| {
             should_group && line.text == text && is_quiet(host) && is_quiet(line.hosts[0])

@@ -58,7 +58,7 @@ pub(crate) use self::{
         backup_line, contract_line, contract_remedy, contract_report, database_lines, schema_line,
     },
     done::Done,
-    fleet_options::set_fleet_options,
+    fleet_options::{set_fleet_name, set_fleet_options},
     gates::{frozen_by, gate_line},
     hosts_list::host_summary,
     ids::{prefix, short},
@@ -215,9 +215,13 @@ impl Printer {
     }
 
     pub(crate) fn status(&mut self, status: &StatusResponse, all: bool) {
-        let options =
-            |paint| status::RenderOptions { paint, width: live::width(), all, detailed: true };
-        self.print(|| json::status(status), |paint| status::status(status, options(paint)));
+        let options = status::RenderOptions { width: live::width(), ..self.status_options(all) };
+        self.print(|| json::status(status), |_| status::status(status, options));
+    }
+
+    fn status_options(&self, all: bool) -> status::RenderOptions {
+        let summary = !self.details && !all;
+        status::RenderOptions { paint: self.paint, width: None, all, detailed: true, summary }
     }
 
     pub(crate) fn history(&mut self, history: &HistoryResponse) {

@@ -70,7 +70,7 @@ fn migration(crossed: &CrossedMigration) -> String {
         _ => "ran",
     };
     format!(
-        "bin/migrate of {} {outcome}, after the release you are rolling back to ({}, {} UTC). It is not undone.",
+        "the migration of {} {outcome}, after the release you are rolling back to ({}, {} UTC). It is not undone.",
         short(&crossed.release),
         RolloutId(crossed.rollout),
         date(crossed.began_ms)

@@ -1,5 +1,7 @@
 //! The text output of `status`, also used as the live view of a watch.
 
+mod summary;
+
 use std::fmt::Write as _;
 
 use api::{
@@ -12,6 +14,8 @@ use api::{
 use model::{RolloutId, fleet::UNPROVEN_MIGRATION};
 
 use super::{
+    database,
+    fleet_options::FLEET_NAME,
     gates, holds, hosts,
     ids::{short, shortened},
     migrations,
@@ -37,12 +41,18 @@ pub(crate) struct RenderOptions {
     pub(crate) all: bool,
     /// Include details and advice. The live view omits them to fit the screen.
     pub(crate) detailed: bool,
+    /// Leave out what is normal, and cut long lists.
+    pub(crate) summary: bool,
 }
 
 pub(crate) fn status(status: &StatusResponse, options: RenderOptions) -> String {
     let mut text = header(status, options) + &notices(status, options);
-    for service in status.with_system() {
-        let _ = write!(text, "\n{}", service_section(service, options));
+    if options.summary {
+        let _ = write!(text, "\n{}", summary::services(status, options));
+    } else {
+        for service in status.with_system() {
+            let _ = write!(text, "\n{}", service_section(service, options));
+        }
     }
     if status.with_system().next().is_none() {
         text.push_str("no services\n");
@@ -52,12 +62,15 @@ pub(crate) fn status(status: &StatusResponse, options: RenderOptions) -> String 
 
 pub(super) fn header(status: &StatusResponse, options: RenderOptions) -> String {
     let paint = options.paint;
-    let leader = status.leader.as_deref().unwrap_or("no leader");
-    let mut text = format!(
-        "cluster {}  leader {leader}  revision {}\n",
-        paint.strong(&shortened(&status.cluster)),
-        status.revision
-    );
+    let fleet = FLEET_NAME.get().map(|name| format!("fleet {}  ", paint.strong(name)));
+    let cluster = format!("cluster {}  ", paint.strong(&shortened(&status.cluster)));
+    let mut text = if options.summary {
+        format!("{}{}\n", fleet.unwrap_or(cluster), summary::verdict(status, options))
+    } else {
+        let leader = status.leader.as_deref().unwrap_or("no leader");
+        let fleet = fleet.unwrap_or_default();
+        format!("{fleet}{cluster}leader {leader}  revision {}\n", status.revision)
+    };
     text.push_str(&stale::banner(status, paint));
     if let Some(freeze) = &status.freeze {
         let _ = writeln!(
@@ -79,10 +92,16 @@ pub(super) fn notices(status: &StatusResponse, options: RenderOptions) -> String
         (&status.wrong_clocks, "with a wrong clock"),
     ] {
         if !hosts.is_empty() {
-            let _ = writeln!(text, "{} {description}: {}", hosts.len(), hosts.join(", "));
+            let limit = if options.summary { MAX_LISTED_HOSTS } else { hosts.len() };
+            let _ =
+                writeln!(text, "{} {description}: {}", hosts.len(), join_truncated(hosts, limit));
         }
     }
-    for notice in &status.notices {
+
+    let mut notices: Vec<_> = status.notices.iter().collect();
+    notices.sort_by_key(|notice| !notice.is_alarming());
+    let more = options.cut(&mut notices, |notice| notice.text.clone());
+    for notice in notices {
         let line = format!(
             "{} {}: {}",
             paint.busy("notice:"),
@@ -91,18 +110,22 @@ pub(super) fn notices(status: &StatusResponse, options: RenderOptions) -> String
         );
         let _ = writeln!(text, "{}", wrap(&line, options.width, 4));
     }
-    text
+    text + &more
 }
 
 /// Renders the live view of a watch.
 pub(crate) fn live_view(status: &StatusResponse, paint: Paint, width: Option<usize>) -> String {
     let stale = stale::banner_without_advice(status, paint);
-    let options = RenderOptions { paint, width, all: false, detailed: false };
+    let options = RenderOptions { paint, width, all: false, detailed: false, summary: false };
     status.with_system().fold(stale, |text, service| text + &service_section(service, options))
 }
 
 pub(super) fn service_section(service: &ServiceStatus, options: RenderOptions) -> String {
-    let mut text = headline(service, options.paint);
+    headline(service, options.paint) + &body(service, options)
+}
+
+fn body(service: &ServiceStatus, options: RenderOptions) -> String {
+    let mut text = String::new();
     if options.detailed {
         details(service, options, &mut text);
     }
@@ -167,7 +190,10 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
 }
 
 pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
-    let name = paint.strong(&service.service);
+    format!("{}  {}\n", paint.strong(&service.service), describe_state(service, paint))
+}
+
+fn describe_state(service: &ServiceStatus, paint: Paint) -> String {
     let (no_release, not_deployed) = if service.is_system() {
         (system::ORIGINAL, "no system release yet")
     } else {
@@ -180,13 +206,13 @@ pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
     let alarm = system::capacity_warning(service).map(|alarm| paint.bad(&alarm));
     let Some(active) = &service.active else {
         return match (alarm, &service.completed) {
-            (Some(alarm), Some(_)) => format!("{name}  {alarm}, on {completed}\n"),
-            (Some(alarm), None) => format!("{name}  {alarm}, {not_deployed}\n"),
-            (None, Some(_)) => format!("{name}  running {completed}\n"),
-            (None, None) => format!("{name}  {not_deployed}\n"),
+            (Some(alarm), Some(_)) => format!("{alarm}, on {completed}"),
+            (Some(alarm), None) => format!("{alarm}, {not_deployed}"),
+            (None, Some(_)) => format!("running {completed}"),
+            (None, None) => not_deployed.to_owned(),
         };
     };
-    let name = alarm.map_or(name.clone(), |alarm| format!("{name}  {alarm}"));
+    let alarm = alarm.map(|alarm| alarm + "  ").unwrap_or_default();
     let (done, total) = progress(active);
     let phase = paint.busy(&active.state());
     let paused = if active.paused.is_some() { paint.bad(" paused") } else { String::new() };
@@ -195,7 +221,7 @@ pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
     let description = describe_rollout(active, &completed, no_release);
     let next = next.unwrap_or_default();
     format!(
-        "{name}  {} {description}  {phase}{paused}  {done} of {total} hosts{next}\n",
+        "{alarm}{} {description}  {phase}{paused}  {done} of {total} hosts{next}",
         RolloutId(active.id)
     )
 }
@@ -254,6 +280,15 @@ fn stopped_line(service: &ServiceStatus, by: &api::v1::Operator) -> String {
     format!("stopped by {}{}{caveat}", text::by(by), hint.unwrap_or_default())
 }
 
+fn slots_line(service: &ServiceStatus) -> String {
+    let slots = service.slots.clone().unwrap_or_default();
+    let holders = match slots.holders.is_empty() {
+        true => "free".to_owned(),
+        false => format!("held by {}", slots.holders.join(", ")),
+    };
+    format!("rollout slots: {} ({holders})", slots.limit)
+}
+
 fn downtime_line(downtime: Downtime) -> &'static str {
     match (downtime.stopped, downtime.irreversible) {
         (false, _) => "downtime: all hosts stop before the migration",
@@ -264,23 +299,26 @@ fn downtime_line(downtime: Downtime) -> &'static str {
     }
 }
 
+fn job_has_problem(job: &JobStatus) -> bool {
+    let last = job.last.as_ref();
+    job.stalled || last.is_some_and(|it| it.is_failure() || job.last_killed_ms == Some(it.ended_ms))
+}
+
 /// A long list is cut to the jobs that matter most, so that it does not bury the other lines.
 fn job_list(service: &ServiceStatus, options: RenderOptions) -> Vec<String> {
     const SHOWN: usize = 10;
-    let has_problem = |job: &JobStatus| {
-        job.stalled
-            || job
-                .last
-                .as_ref()
-                .is_some_and(|it| it.is_failure() || job.last_killed_ms == Some(it.ended_ms))
-    };
 
     let mut jobs: Vec<_> = service.jobs.iter().collect();
+    if options.summary {
+        jobs.retain(|job| job_has_problem(job) || job.blocked_by.is_some());
+    }
     let mut summary = None;
     if jobs.len() > SHOWN && !options.all {
-        jobs.sort_by_key(|job| (!has_problem(job), job.lock.is_none(), job.notes().count() == 0));
+        jobs.sort_by_key(|job| {
+            (!job_has_problem(job), job.lock.is_none(), job.notes().count() == 0)
+        });
         let hidden = jobs.split_off(SHOWN);
-        let problems = hidden.iter().filter(|job| has_problem(job)).count();
+        let problems = hidden.iter().filter(|job| job_has_problem(job)).count();
         summary = Some(format!(
             "jobs: {} more, {problems} with a problem; --all lists them",
             hidden.len()
@@ -318,11 +356,13 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         }
         active.downtime.iter().for_each(|downtime| line(&paint.busy(downtime_line(*downtime))));
     }
-    if !service.domains.is_empty() {
+    if !service.domains.is_empty() && !options.summary {
         let limit = if options.all { service.domains.len() } else { MAX_LISTED_DOMAINS };
         line(&format!("domains: {}", join_truncated(&service.domains, limit)));
     }
-    if let (Some(release), Some(commit)) = (&service.completed, service.commit()) {
+    if let (Some(release), Some(commit)) = (&service.completed, service.commit())
+        && !options.summary
+    {
         // While hosts may run different releases, name the release that the commit belongs to.
         if service.active.is_some() || service.mixed {
             line(&format!("commit of {}: {commit}", release.id));
@@ -332,8 +372,8 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     }
     match &service.probation {
         Some(probation) if probation.has_failed() => line(&paint.bad(&probation.summary())),
-        Some(probation) => line(&probation.summary()),
-        None => (),
+        Some(probation) if !options.summary => line(&probation.summary()),
+        _ => (),
     }
     if service.hosts.is_empty() && !service.is_system() {
         let name = &service.service;
@@ -343,14 +383,15 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     } else if let Some(by) = &service.stopped {
         line(&stopped_line(service, by));
     }
-    let slots = service.slots.clone().unwrap_or_default();
-    let holders = match slots.holders.is_empty() {
-        true => "free".to_owned(),
-        false => format!("held by {}", slots.holders.join(", ")),
-    };
-    line(&format!("rollout slots: {} ({holders})", slots.limit));
-    gates::lines(service, paint).iter().for_each(|gate| line(gate));
-    service.database.iter().flat_map(super::database_lines).for_each(|fact| line(&fact));
+    if !options.summary {
+        line(&slots_line(service));
+    }
+    if !options.summary || service.active.is_some() {
+        gates::lines(service, paint).iter().for_each(|gate| line(gate));
+    }
+    let facts =
+        if options.summary { database::pending_contracts } else { database::database_lines };
+    service.database.iter().flat_map(facts).for_each(|fact| line(&fact));
     job_list(service, options).iter().for_each(|fact| line(fact));
     // Hide failures that predate the last successful push.
     let (mut quarantine, old): (Vec<_>, Vec<_>) = service
@@ -386,7 +427,9 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
             service.service
         ));
     }
-    if let Some(channel) = &service.channel {
+    if let Some(channel) = &service.channel
+        && (!options.summary || channel.trouble.is_some() || channel.refused.is_some())
+    {
         line(&channel_line(channel, options));
     }
     if service.mixed {

@@ -36,6 +36,7 @@ pub(super) fn choices(advice: &str, indent: &str) -> String {
 pub(crate) fn host_phase(phase: i32) -> String {
     match HostPhase::try_from(phase) {
         Ok(HostPhase::Steady) => PhaseKind::Steady.label().to_owned(),
+        Ok(HostPhase::Granted) => "about to begin".to_owned(),
         Ok(HostPhase::Parked) => PhaseKind::Parked.label().to_owned(),
         _ => enum_label::<HostPhase>(phase),
     }

@@ -101,7 +101,7 @@ async fn certificate_determines_allowed_commands() -> Result<()> {
         (Some(&engineer), "policy show web", 0, ""),
         (Some(&engineer), "hosts drain h3 --wait", 0, ""),
         (Some(&engineer), "hosts admit h3 --wait", 0, ""),
-        (Some(&folder("guest")), "status", 0, "rollout slots"),
+        (Some(&folder("guest")), "status --details", 0, "rollout slots"),
         (
             Some(&folder("guest")),
             "restart web",
@@ -109,7 +109,7 @@ async fn certificate_determines_allowed_commands() -> Result<()> {
             "guest is known here as viewer, and this needs deployer",
         ),
         (Some(&folder("guest")), "cluster backup --to fleet.backup", 5, "this needs admin"),
-        (Some(&host), "status", 0, "rollout slots"),
+        (Some(&host), "status --details", 0, "rollout slots"),
         (Some(&host), "restart web", 5, "host h1 is known here as viewer"),
         (Some(&folder("stranger")), "status", 5, "not signed by the CA that is trusted here"),
         (None, "status", 5, "is plaintext, and this agent accepts only TLS"),

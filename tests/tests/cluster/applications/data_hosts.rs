@@ -20,7 +20,7 @@ async fn start() -> Result<TestFleet> {
     fixture.fleet.start(0)?;
     wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
         .await?;
-    wait_for_output(&fixture, "status web", "h1").await?;
+    wait_for_output(&fixture, "status web --details", "h1").await?;
     fs::write(fixture.dir().join("quick.toml"), "soak = '200ms'")?;
     Ok(fixture)
 }
@@ -43,7 +43,7 @@ async fn standby_host_starts_nothing_and_is_not_missed() -> Result<()> {
     let mut fixture = start().await?;
     run_ok(&fixture, &[0], &push_command(&fixture, &["web"], EXCLUSIVE)?).await?;
     fixture.fleet.start(1)?;
-    wait_for_output(&fixture, "status web", "standby").await?;
+    wait_for_output(&fixture, "status web --details", "standby").await?;
 
     let output = run_ok(&fixture, &[0], &push_command(&fixture, &["web"], "")?).await?;
     assert!(!output.contains("does not serve"), "{output}");
@@ -71,7 +71,7 @@ async fn standby_host_starts_nothing_and_is_not_missed() -> Result<()> {
 async fn data_on_several_hosts_is_refused() -> Result<()> {
     let mut fixture = start().await?;
     fixture.fleet.start(1)?;
-    wait_for_output(&fixture, "status web", "h2").await?;
+    wait_for_output(&fixture, "status web --details", "h2").await?;
 
     let push = push_command(&fixture, &["web"], EXCLUSIVE)?;
     let refusal = expect_exit(&fixture, &[], 0, &push, (5, "remove web --host")).await?;

@@ -112,7 +112,7 @@ async fn assert_run_result(fixture: &TestFleet, run: &str, expected: &str) -> Re
         })
     };
     fixture.wait_at(0, "the run has a result", has_result).await?;
-    expect_exit(fixture, &[], 0, "status", (0, expected)).await.map(drop)
+    expect_exit(fixture, &[], 0, "status --details", (0, expected)).await.map(drop)
 }
 
 fn configure(fixture: &TestFleet, host: usize, old: &str, new: &str) -> Result<()> {

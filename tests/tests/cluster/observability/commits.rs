@@ -27,7 +27,7 @@ async fn commit_after(fixture: &TestFleet, command: &str) -> Result<Option<Strin
         .map(|name| (name.into(), String::new()));
     expect_exit(fixture, &outside_ci, 0, &format!("{command} --service web --wait"), (0, ""))
         .await?;
-    let status = run_ok(fixture, &[0], "status").await?;
+    let status = run_ok(fixture, &[0], "status --details").await?;
     Ok(status.lines().find_map(|line| line.strip_prefix("  commit: ")).map(str::to_owned))
 }
 

@@ -50,7 +50,7 @@ async fn status_counts_the_memory_of_children_and_orphans() -> Result<()> {
         });
         measured.await?;
     }
-    wait_for_output(&fixture, "status", "in service, memory 1").await?;
+    wait_for_output(&fixture, "status --details", "in service, memory 1").await?;
     wait_for_output(&fixture, "status --output json", "\"memory_bytes\":1").await?;
 
     // The keeper has adopted the orphans as its children. It must still notice when an instance
@@ -60,7 +60,7 @@ async fn status_counts_the_memory_of_children_and_orphans() -> Result<()> {
         .and_then(|it| it.health.as_ref()?.instances[1].pid)
         .context("missing instance")?;
     signal(Pid::from_raw(pid.cast_signed()).context("missing pid")?, Signal::KILL)?;
-    wait_for_output(&fixture, "status", "restarted once").await?;
+    wait_for_output(&fixture, "status --details", "restarted once").await?;
     Ok(())
 }
 

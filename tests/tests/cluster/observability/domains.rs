@@ -25,11 +25,12 @@ async fn domains_follow_the_file_without_a_reload() -> Result<()> {
     });
     fs::write(&file, sites.to_string())?;
     assert_eq!(domains(&fixture).await?, sites["web"]["domains"]);
-    wait_for_output(&fixture, "status", "domains: a.test, b.test, c.test and 1 more").await?;
+    wait_for_output(&fixture, "status --details", "domains: a.test, b.test, c.test and 1 more")
+        .await?;
     wait_for_output(&fixture, "status --all", "c.test, d.test").await?;
 
     fs::write(&file, r#"{"web":["a.te"#)?;
     assert_eq!(domains(&fixture).await?, json!([]));
-    assert!(!run_ok(&fixture, &[0], "status").await?.contains("domains:"));
+    assert!(!run_ok(&fixture, &[0], "status --details").await?.contains("domains:"));
     Ok(())
 }

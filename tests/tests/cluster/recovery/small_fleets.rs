@@ -106,7 +106,7 @@ async fn drained_hosts_and_stopped_services_stay_down() -> Result<()> {
         assert_eq!(reset(&site, host)?.0, 0);
     }
     site.fixture.fleet.start_all()?;
-    wait_for_output(&site.fixture, "status", "held by h1, h2").await?;
+    wait_for_output(&site.fixture, "status --details", "held by h1, h2").await?;
     assert!(site.fixture.fleet.agents.iter().all(|agent| service_pids(agent).is_empty()));
 
     site.run("start --wait").await?;

@@ -115,7 +115,7 @@ async fn drain_holds_the_next_push_but_not_a_rollback() -> Result<()> {
     let pids = fixture.pids().await?;
     drain_forever(&fixture);
     fixture.serve(&Recipe::good("r2")).await?;
-    wait_for_output(&fixture, "status", "(draining)").await?;
+    wait_for_output(&fixture, "status --details", "(draining)").await?;
     run_ok(&fixture, &[0], "rollback --service web --wait").await?;
     assert_eq!(ports_in_service(&fixture), [SERVICE_PORT; 2]);
     for agent in &fixture.fleet.agents {
@@ -147,7 +147,7 @@ async fn crash_during_soak_returns_to_the_old_process() -> Result<()> {
     let push = fixture.push(&fixture.release(&Recipe::good("r2"))?, long_soak).await?;
     let mut watch = fixture.watch(&push);
     watch.wait_for_phase(HostPhase::Soaking).await?;
-    wait_for_output(&fixture, "status", "(idle)").await?;
+    wait_for_output(&fixture, "status --details", "(idle)").await?;
     let serves =
         |h1: &v1::HostStatus| h1.availability() == v1::Availability::In && h1.pid.is_some();
     let status = fixture
@@ -180,7 +180,7 @@ async fn failed_soak_keeps_serving_if_old_is_quarantined() -> Result<()> {
     };
     let third = fixture.push(&fixture.release(&Recipe::good("r3"))?, long_soak).await?;
     let canary = fixture.watch(&third).wait_for_phase(HostPhase::Soaking).await?;
-    wait_for_output(&fixture, "status", "(idle)").await?;
+    wait_for_output(&fixture, "status --details", "(idle)").await?;
     let old = second.release.context("missing release")?.id;
     run_ok(&fixture, &[0], &format!("quarantine add {old} web --reason bad")).await?;
 
@@ -259,7 +259,7 @@ async fn busy_port_holds_and_removing_beside_moves_back() -> Result<()> {
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
         .replace("beside =", "# beside =")?;
     fixture.fleet.start(0)?;
-    wait_for_output(&fixture, "status", &format!("at port {BESIDE_PORT}")).await?;
+    wait_for_output(&fixture, "status --details", &format!("at port {BESIDE_PORT}")).await?;
     run_ok(&fixture, &[0], RESTART).await?;
     assert_eq!(ports_in_service(&fixture), [SERVICE_PORT]);
     assert_eq!(service_pids(&fixture.fleet.agents[0]).len(), 1);

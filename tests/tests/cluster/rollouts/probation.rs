@@ -54,7 +54,7 @@ async fn crashing_release_goes_back_once() -> Result<()> {
     fixture.fleet.kill(leader)?;
     fixture.wait_for_new_leader(leader).await?;
     fixture.fleet.start(leader)?;
-    wait_for_output(&fixture, "status", "is on probation").await?;
+    wait_for_output(&fixture, "status --details", "is on probation").await?;
 
     start_crashing(&fixture)?;
     expect_exit(&fixture, &[], 0, "watch web --until stable", (1, "web kept crashing")).await?;

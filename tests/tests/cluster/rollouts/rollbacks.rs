@@ -62,7 +62,7 @@ async fn rollback_lists_crossed_migrations_and_runs_none() -> Result<()> {
     let output = run_ok(&fixture, &[0], &format!("rollback --to {} --dry-run", ids[0])).await?;
     let listed_migrations = |output: &str| {
         ids.iter()
-            .map(|id| output.contains(&format!("bin/migrate of {}", &id[..12])))
+            .map(|id| output.contains(&format!("the migration of {}", &id[..12])))
             .collect::<Vec<_>>()
     };
     assert_eq!(listed_migrations(&output), [false, true, true], "{output}");

@@ -11,12 +11,16 @@ use crate::{
     credentials::{TlsSource, login, unverified_agents_error},
     failure::Failure,
     identity::Token,
-    render::{set_fleet_options, warn},
+    render::{set_fleet_name, set_fleet_options, warn},
 };
 
 /// Builds the API client from the global options, the environment and the saved fleets.
 pub(crate) async fn client(common: &GlobalOptions) -> Result<Client, Failure> {
-    connect(select_agents(common)?, common).await
+    let fleet = select_agents(common)?;
+    if let Some(name) = saved_fleet_in_use(common)? {
+        set_fleet_name(name);
+    }
+    connect(fleet, common).await
 }
 
 /// A client for a second fleet. It uses that fleet's saved credentials, if there are any.
@@ -49,7 +53,11 @@ pub(crate) fn saved_fleet_in_use(common: &GlobalOptions) -> Result<Option<String
 
 async fn connect(fleet: SavedFleet, common: &GlobalOptions) -> Result<Client, Failure> {
     let agents = args::parse_agents("the agents", fleet.candidates().map(String::as_str));
-    let agents = discovery::resolve(agents.map_err(invalid_agents)?).await?;
+    let agents = agents.map_err(invalid_agents)?;
+    if let [Agents::Ec2Cluster(tagged)] = &agents[..] {
+        set_fleet_name(tagged.cluster.to_string());
+    }
+    let agents = discovery::resolve(agents).await?;
     let saved_tls = fleet.tls.as_deref().map(TlsSource::read);
     // `--tls` and `--fleet` take precedence over the environment.
     let explicit = common.tls.as_deref().map(TlsSource::read);

@@ -8,8 +8,13 @@ fn service(hosts: Vec<HostStatus>) -> ServiceStatus {
     ServiceStatus { service: "web".into(), hosts, ..Default::default() }
 }
 
-const OPTIONS: RenderOptions =
-    RenderOptions { paint: Paint { colored: false }, width: None, all: false, detailed: true };
+const OPTIONS: RenderOptions = RenderOptions {
+    paint: Paint { colored: false },
+    width: None,
+    all: false,
+    detailed: true,
+    summary: false,
+};
 
 fn rendered(service: &ServiceStatus, options: RenderOptions) -> String {
     let mut text = String::new();

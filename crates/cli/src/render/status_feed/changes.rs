@@ -149,7 +149,9 @@ impl ServiceDiff<'_> {
         let changed =
             pairs.filter(|(new, _)| old.remove(&new.host) != Some(render_host(new, self.new)));
         let hosts = changed.map(|(_, current)| current.clone()).collect();
-        hosts::lines(&ServiceStatus { hosts, ..self.current.clone() }, self.options, text);
+        // A summary would leave out a host that has recovered.
+        let options = RenderOptions { summary: false, ..self.options };
+        hosts::lines(&ServiceStatus { hosts, ..self.current.clone() }, options, text);
         for host in old.keys() {
             let _ = writeln!(text, "  {host}  removed");
         }

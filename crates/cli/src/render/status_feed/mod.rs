@@ -28,7 +28,7 @@ pub(crate) struct StatusFeed<'a> {
 
 impl<'a> StatusFeed<'a> {
     pub(crate) fn start(printer: &'a mut Printer, first: StatusResponse, all: bool) -> Self {
-        let options = RenderOptions { paint: printer.paint, width: None, all, detailed: true };
+        let options = printer.status_options(all);
         let redraws =
             printer.live.is_some() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
         if redraws {

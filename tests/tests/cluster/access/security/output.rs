@@ -17,7 +17,7 @@ async fn all_output(fixture: &TestFleet) -> Result<String> {
     let _ = fs::remove_file(&backup);
     run_ok(fixture, &[0], &format!("cluster backup --to {}", backup.display())).await?;
     let mut all = fs::read_to_string(backup)? + &fs::read_to_string(&fixture.fleet.agents[0].log)?;
-    for command in ["status", "history", "events", "logs"] {
+    for command in ["status", "status --details", "history", "events", "logs"] {
         for output in ["text", "json"] {
             all += &run_cli(fixture, &[0], &format!("{command} --output {output}")).await?.1;
         }

@@ -41,7 +41,7 @@ async fn killed_processes_are_reported() -> Result<()> {
     let jobs = format!("{RARELY}\n[job.tidy]\ncommand = ['sh', '-c', 'sleep 0.05 &']\n{RARELY}");
     deploy(&fixture, "one", &jobs, "setsid sleep 600 > /dev/null 2>&1 &").await?;
     run_ok(&fixture, &[0], "run --job tidy").await?;
-    assert!(!run_ok(&fixture, &[0], "status").await?.contains("killed"));
+    assert!(!run_ok(&fixture, &[0], "status --details").await?.contains("killed"));
 
     expect_exit(&fixture, &[], 0, "run --job report", (0, "were killed")).await?;
     wait_for_output(&fixture, "status", "job report: background processes were killed").await?;
@@ -89,7 +89,9 @@ async fn laravel_recipe_runs_the_tasks_of_skipped_minutes() -> Result<()> {
     fixture.fleet.start(0)?;
     wait_for_starts(&fixture, 3).await?;
     assert_eq!(starts(&fixture), ["background", "daily", "background"]);
-    expect_exit(&fixture, &[], 0, "status", (0, "skipped 4 of its due times")).await.map(drop)
+    expect_exit(&fixture, &[], 0, "status --details", (0, "skipped 4 of its due times"))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -99,7 +99,7 @@ async fn check_job_history(fixture: &TestFleet) -> Result<()> {
     let id = nightly["last"]["run"].as_str().context("missing run")?;
     let output = "nightly 2026-01-05T02:17:00Z 3 applied";
     expect(fixture, &format!("runs logs {id} worker"), (0, output)).await?;
-    expect(fixture, "status", (0, "due 2026-01-06 02:17:00 UTC")).await.map(drop)
+    expect(fixture, "status --details", (0, "due 2026-01-06 02:17:00 UTC")).await.map(drop)
 }
 
 /// Runs a job, and checks the release number and the secret that it prints.
