@@ -193,6 +193,12 @@ impl HostStatus {
         self.parked.is_none() && self.excluded.is_none() && !self.stands_by
     }
 
+    /// Whether the host is drained only until a save or restore ends.
+    #[must_use]
+    pub fn is_transferring(&self) -> bool {
+        self.parked.as_ref().is_some_and(|by| by.name == model::fleet::Operator::DATA_TRANSFER)
+    }
+
     /// Whether the service is healthy on this host, but its balancer sends it no requests. The
     /// service's logs will not show the cause.
     #[must_use]

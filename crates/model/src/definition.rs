@@ -134,12 +134,7 @@ pub struct ServiceDefinition {
 impl ServiceDefinition {
     #[must_use]
     pub fn data_mode(&self) -> Option<DataMode> {
-        match self.keys.get("data")?.trim_matches('"') {
-            "exclusive" => Some(DataMode::Exclusive),
-            "one-host" => Some(DataMode::OneHost),
-            "per-host" => Some(DataMode::PerHost),
-            _ => None,
-        }
+        DataMode::of(&self.keys)
     }
 
     /// The value of `persistent`, unless it is empty.
@@ -165,6 +160,26 @@ pub enum DataMode {
     OneHost,
     /// Each host has its own folders.
     PerHost,
+}
+
+impl DataMode {
+    #[must_use]
+    pub fn of(keys: &Keys) -> Option<Self> {
+        keys.get("data")?.trim_matches('"').parse().ok()
+    }
+}
+
+impl std::str::FromStr for DataMode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "exclusive" => Ok(Self::Exclusive),
+            "one-host" => Ok(Self::OneHost),
+            "per-host" => Ok(Self::PerHost),
+            _ => Err(r#"must be "exclusive", "one-host" or "per-host""#.into()),
+        }
+    }
 }
 
 /// A `[job.NAME]` table.

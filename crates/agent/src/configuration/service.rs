@@ -2,7 +2,7 @@
 
 use config::{Balancer, Definition, PLACEMENT_KEYS};
 use host::driver::DefinedChecks;
-use model::{ServiceName, host::Ledger};
+use model::{ServiceName, definition::DataMode, host::Ledger};
 
 use super::{Keys, Version, changed};
 
@@ -110,9 +110,7 @@ impl Table {
     /// process gets them from its own release.
     pub(crate) fn with_placement(mut self, defined: &Keys) -> Self {
         // P27: the host's file may have changed since the push was checked.
-        if self.settings.instances > 1
-            && defined.get("data").is_some_and(|it| it == "\"exclusive\"")
-        {
+        if self.settings.instances > 1 && DataMode::of(defined) == Some(DataMode::Exclusive) {
             self.settings.instances = 1;
             self.keys.remove("instances");
         }

@@ -230,7 +230,8 @@ fn protect_majority(
 /// removed.
 fn is_drained(host: &Host) -> bool {
     let mut services = host.services.iter().filter(|(name, _)| !name.is_system()).peekable();
-    services.peek().is_some() && services.all(|(_, host_service)| host_service.parked.is_some())
+    services.peek().is_some()
+        && services.all(|(_, it)| it.parked.is_some() && !it.is_transferring())
 }
 
 /// The hosts that hold a vote. Founders that have yet to enrol count too, or the cluster would get

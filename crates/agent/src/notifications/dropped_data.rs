@@ -19,8 +19,9 @@ pub(crate) async fn notify(link: &Link, before: &StatusResponse, rollout: Rollou
         let target = service.rollouts().get(&rollout).and_then(|it| it.target.as_ref());
         let Some((release, status)) = target.zip(before.service(name.as_str())) else { continue };
         let warnings = dropped_folders::warnings_for(link, name, status.clone(), release).await;
-        for warning in &warnings {
-            warn!(service = %name, %rollout, warning, "the channel's release drops a folder");
+        let overlap = status.overlap_warning(release, None, fleet.level);
+        for warning in warnings.iter().chain(&overlap).chain(&status.standby_warning(release)) {
+            warn!(service = %name, %rollout, warning, "the channel's release puts data at risk");
         }
         if warnings.is_empty() || fleet.outbox.targets.is_empty() {
             continue;

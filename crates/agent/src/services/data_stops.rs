@@ -16,7 +16,6 @@ use tokio::time::{sleep, timeout};
 use super::Services;
 use crate::tasks::Task;
 
-const OPERATOR: &str = "a data transfer";
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -132,15 +131,19 @@ impl Claim {
             return Ok(());
         }
         let host = self.host.link.host().clone();
-        self.propose(Mutation::DrainHost { host, services, by: Operator::new(OPERATOR, reason) })
-            .await
+        self.propose(Mutation::DrainHost {
+            host,
+            services,
+            by: Operator::new(Operator::DATA_TRANSFER, reason),
+        })
+        .await
     }
 
     /// Lifts the drains that a transfer has made.
     pub(crate) async fn admit(&self) -> io::Result<()> {
         for service in &self.services {
             if self.assigned(service).is_ok_and(|it| is_drained_for_transfer(&it)) {
-                let by = Operator::new(OPERATOR, "the transfer has ended");
+                let by = Operator::new(Operator::DATA_TRANSFER, "the transfer has ended");
                 let request = Request::Admit { host: self.host.link.host().clone() };
                 self.propose(Mutation::Request { service: service.clone(), by, request }).await?;
             }
@@ -171,7 +174,7 @@ impl Drop for Claim {
 }
 
 fn is_drained_for_transfer(assigned: &ServiceAssignment) -> bool {
-    assigned.parked_by.as_ref().is_some_and(|by| by.name == OPERATOR)
+    assigned.parked_by.as_ref().is_some_and(|by| by.name == Operator::DATA_TRANSFER)
 }
 
 /// Starts the services whose transfer has ended without doing so.

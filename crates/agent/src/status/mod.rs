@@ -14,6 +14,7 @@ mod removals;
 pub(crate) mod response;
 pub(crate) mod silent_balancers;
 pub(crate) mod sites;
+pub(crate) mod split_data;
 pub(crate) mod system;
 mod wrong_releases;
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs};
 
-use model::{Release, ServiceName, definition::DataMode};
+use model::{Release, ServiceName};
 use serde::Deserialize;
 
 use crate::context::Context;
@@ -27,9 +27,7 @@ pub(crate) fn hold_warning(
     name: &ServiceName,
     release: &Release,
 ) -> Option<String> {
-    if release.data_mode(name) != Some(DataMode::Exclusive)
-        || read(context).get(name)?.hold.is_some()
-    {
+    if !release.is_exclusive(name) || read(context).get(name)?.hold.is_some() {
         return None;
     }
     Some(format!(

@@ -97,6 +97,7 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
             silent_ms: host.silent_ms,
             ends_when: match change.phase() {
                 _ if change.for_system => "the host's system change ends".to_owned(),
+                HostPhase::Parked if host.is_transferring() => "the data transfer ends".to_owned(),
                 HostPhase::Parked => {
                     format!("you end the maintenance: `deployinator hosts admit {}`", host.host)
                 }

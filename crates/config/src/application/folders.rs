@@ -32,12 +32,7 @@ pub(super) fn read(section: &mut Section<'_>) -> Option<(Vec<PathBuf>, Vec<PathB
 
 /// The spelling must be exact, because the fleet compares the recorded text.
 pub(super) fn data_mode(value: &Value) -> Result<DataMode, String> {
-    match value.as_str() {
-        Some("exclusive") => Ok(DataMode::Exclusive),
-        Some("one-host") => Ok(DataMode::OneHost),
-        Some("per-host") => Ok(DataMode::PerHost),
-        _ => Err(r#"must be "exclusive", "one-host" or "per-host""#.into()),
-    }
+    value.as_str().unwrap_or_default().parse()
 }
 
 /// Finds an earlier service that names one of these persistent folders with another `data`.

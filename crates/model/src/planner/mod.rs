@@ -451,7 +451,9 @@ impl<'a> ServicePlanner<'a> {
     /// Records a hold for every host with a change in progress.
     fn hold_changing_hosts(&mut self, rollout: Option<&Rollout>) {
         for (host, host_service) in self.members() {
-            if self.is_changing(host_service) {
+            let awaits_transfer =
+                rollout.is_some() && host_service.is_transferring() && host_service.is_parked();
+            if self.is_changing(host_service) || awaits_transfer {
                 let why = self.why_changing(host, host_service);
                 self.hold_until(
                     rollout,

@@ -9,8 +9,8 @@ use super::{Hold, HoldReason, ServicePlanner, SystemWait};
 use crate::{
     HostId, Policy, ReleaseId, ServiceName,
     fleet::{
-        Availability, HostService, MissingSecrets, Obstacle, PartState, PhaseKind, RolloutPhase,
-        Service,
+        Availability, HostService, MissingSecrets, Obstacle, PartState, PhaseKind, Rollout,
+        RolloutPhase, Service,
     },
 };
 
@@ -36,10 +36,20 @@ impl ServicePlanner<'_> {
     /// Takes the holds of the finished plan, with `needs_person` set.
     pub(super) fn take_holds(&mut self) -> Vec<(Hold, Option<Duration>)> {
         let mut holds = std::mem::take(&mut self.holds);
+        holds.retain(|(hold, _)| hold.why != HoldReason::NoHosts || !self.expects_host(hold));
         for (hold, ends_in) in &mut holds {
             hold.needs_person = self.needs_person(&hold.why, ends_in.is_some());
         }
         holds
+    }
+
+    /// Whether a host is on its way back, and will take up the work that has none.
+    fn expects_host(&self, hold: &Hold) -> bool {
+        hold.rollout == self.service.active_id()
+            && self.service.active().is_none_or(Rollout::accepts_joiners)
+            && self.members().any(|(host, it)| {
+                (it.is_included() || it.is_transferring()) && !self.is_stranded(host, it)
+            })
     }
 
     fn needs_person(&self, why: &HoldReason, has_deadline: bool) -> bool {
@@ -187,6 +197,7 @@ impl ServicePlanner<'_> {
         }
         if let Some(change) = &host_service.change {
             return change.phase == PhaseKind::Parked
+                && !host_service.is_transferring()
                 && host_service.is_drained_or_stopped(service);
         }
         let is_granted_now =

@@ -374,7 +374,12 @@ impl<'a> ServicePlanner<'a> {
         let why = match exceeded {
             CapacityLimit::Slots => {
                 let holders = self.budget.holders.clone();
-                let parked = holders.iter().filter(|(_, phase)| *phase == PhaseKind::Parked);
+                let parked = holders.iter().filter(|(host, phase)| {
+                    *phase == PhaseKind::Parked
+                        && self
+                            .host_service(host)
+                            .is_some_and(|it| it.parked.is_some() && !it.is_transferring())
+                });
                 let drained = parked.map(|(host, _)| host.clone()).collect();
                 HoldReason::NoFreeSlot { limit: slots, holders, drained }
             }

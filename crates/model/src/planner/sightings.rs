@@ -248,11 +248,14 @@ impl Sightings {
                     .or_insert(Stopwatch::new(probation.watched(), Some(now)));
             }
             for rollout in [service.active(), service.next()].into_iter().flatten() {
+                let awaits_transfer = rollout.has_no_hosts()
+                    && fleet.hosts_declaring(name).any(|(_, it)| it.is_transferring());
                 for timer in timers(rollout) {
                     wanted.insert((name.clone(), rollout.id, timer));
                     let stops = rollout.paused.is_some()
                         || (timer == Timer::Staging
-                            && (self.awaits_signatures(fleet, name, rollout, now)
+                            && (awaits_transfer
+                                || self.awaits_signatures(fleet, name, rollout, now)
                                 || self.awaits_gates(fleet, rollout, now)));
                     let fresh = Stopwatch::new(rollout.elapsed(timer), None);
                     let watch =

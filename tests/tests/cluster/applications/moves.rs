@@ -1,5 +1,6 @@
 //! The commands `data save`, `data restore` and `data move`.
 
+mod old_copies;
 mod writer;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Stdio};
@@ -234,6 +235,7 @@ async fn advice_of_hosts_remove_keeps_the_data() -> Result<()> {
 
         follow_advice(&fixture, "deployinator data save --host h2 --live --to FILE").await?;
         fixture.fleet.destroy_host(1)?;
+        wait_for_output(&fixture, "status web", "unreachable").await?;
         let advice = run_ok(&fixture, &[0], "hosts remove h2 --reason test --yes").await?;
         follow_advice(&fixture, &advice).await?;
         assert!(stored(&fixture, 0, "renamed").exists(), "{advice}");

@@ -57,7 +57,6 @@ impl Dispatcher {
         push: &Push,
         release: &Release,
     ) -> Result<Warnings, Status> {
-        self.check_one_data_host(push, release).await?;
         let store = self.context().store.clone();
         let id = release.id.clone();
         let known_ports =
@@ -106,6 +105,7 @@ impl Dispatcher {
         release: &Release,
         exposed: &[u32],
     ) -> Result<(Warnings, Answers), Status> {
+        self.check_one_data_host(service, release).await?;
         let membership = self.membership()?;
         let link = &membership.link;
         // An empty status means that there is no leader. Skip the checks then, because the push
@@ -142,9 +142,11 @@ impl Dispatcher {
         let job_changes = v1::Release::from(release.clone())
             .job_changes(status.completed.as_ref(), service.as_str());
         let is_deployed = status.completed.as_ref().is_some_and(|it| it.id == release.id.as_str());
-        let overlap = status.overlap_warning(release, request.beside);
+        let overlap = status.overlap_warning(release, request.beside, fleet.fleet_level);
+        let standby = status.standby_warning(release).filter(|_| !is_deployed);
         let mut data = dropped_folders::warnings_for(link, service, status, release).await;
         data.extend(overlap.filter(|_| !is_deployed && !push.options.downtime));
+        data.extend(standby);
         Ok((Warnings { data, job_changes, settings }, answers))
     }
 }

@@ -74,8 +74,11 @@ impl Dispatcher {
         let Some(target) = plan.to.clone() else { return Ok(()) };
         let target = Release::try_from(target)?;
         let service = service_name(&plan.service)?;
-        let (is_lost, warnings) =
-            tokio::join!(self.is_lost(&service, &target), self.data_warnings_of(&service, &target));
+        self.check_one_data_host(&service, &target).await?;
+        let (is_lost, warnings) = tokio::join!(
+            self.is_lost(&service, &target),
+            self.data_warnings_of(&service, &target, plan.action())
+        );
         if is_lost {
             let text = format!("no host of {service} has {} any more, or can fetch it", target.id);
             let hint = format!(
@@ -87,14 +90,22 @@ impl Dispatcher {
         Ok(())
     }
 
-    async fn data_warnings_of(&self, service: &ServiceName, release: &Release) -> Vec<String> {
+    async fn data_warnings_of(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+        action: v1::RevertAction,
+    ) -> Vec<String> {
         // An empty status means that there is no leader, so the request itself fails.
-        let status = self.status_before_proposal(Some(service)).await.services.into_iter().next();
+        let fleet = self.status_before_proposal(Some(service)).await;
+        let status = fleet.services.into_iter().next();
         let (Ok(membership), Some(status)) = (self.membership(), status) else { return Vec::new() };
 
-        let overlap = status.overlap_warning(release, None);
+        let overlap = status.overlap_warning(release, None, fleet.fleet_level);
+        let standby =
+            status.standby_warning(release).filter(|_| action == v1::RevertAction::Deploy);
         let dropped = dropped_folders::warnings_for(&membership.link, service, status, release);
-        dropped.await.into_iter().chain(overlap).collect()
+        dropped.await.into_iter().chain(overlap).chain(standby).collect()
     }
 
     async fn is_lost(&self, service: &ServiceName, release: &Release) -> bool {

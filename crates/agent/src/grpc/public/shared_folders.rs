@@ -3,47 +3,26 @@
 use std::collections::BTreeSet;
 
 use api::{Push, refusal::rejected};
-use config::Definition;
 use host::sharing::Sharing;
 use model::{Release, ServiceName, secrets::list};
 use tonic::Status;
 
 use super::dispatch::Dispatcher;
+use crate::status::split_data;
 
 impl Dispatcher {
-    /// Refuses a push that would give such services different data hosts.
+    /// Refuses a release that would give such services different data hosts.
     pub(super) async fn check_one_data_host(
         &self,
-        push: &Push,
+        service: &ServiceName,
         release: &Release,
     ) -> Result<(), Status> {
-        if !push.services().any(|service| release.needs_data_host(service)) {
+        if !release.needs_data_host(service) {
             return Ok(());
         }
         let fleet = self.status_before_proposal(None).await;
-        let definition = |name| Definition::of(release, name, &BTreeSet::new()).unwrap_or_default();
-
-        for name in push.services().filter(|service| release.needs_data_host(service)) {
-            let new = fleet.service(name.as_str()).filter(|it| it.data_host.is_none());
-            // The fleet itself refuses several hosts.
-            let Some([own]) = new.map(|it| it.hosts.as_slice()) else { continue };
-            for other in release.services().map(|it| &it.name) {
-                let mut hosts = fleet.service(other.as_str()).into_iter().flat_map(|it| &it.hosts);
-                if let Some(elsewhere) = hosts.find(|it| !it.stands_by && it.host != own.host)
-                    && let Some(folder) = definition(name).common_folder(&definition(other))
-                {
-                    let text = format!(
-                        "{name} on {} and {other} on {} both have the persistent folder {}",
-                        own.host,
-                        elsewhere.host,
-                        folder.display()
-                    );
-                    let hint = "run both only on the host that has the data, or rename one folder";
-                    return Err(rejected(text, Some(hint)));
-                }
-            }
-        }
-        Ok(())
+        split_data::check(&fleet, service, release)
+            .map_err(|text| rejected(text, Some(split_data::HINT)))
     }
 
     pub(super) async fn sharing_warnings(&self, push: &Push, release: &Release) -> Vec<String> {

@@ -31,7 +31,7 @@ use crate::{
     distribution::Distribution,
     leader::PROPOSAL_TIMEOUT,
     notifications::dropped_data,
-    status::fleet_status,
+    status::{fleet_status, split_data},
     tasks::Task,
 };
 
@@ -242,6 +242,7 @@ impl ChannelPoller {
         let level = self.link.node().state().borrow().level;
         let new_key =
             resolved.as_ref().ok().and_then(|release| release.definition.as_ref()?.newest_key());
+        let fleet = fleet_status(&self.context, &self.link).await.unwrap_or_default();
         let reason = match resolved {
             Ok(_) if let Some(key) = new_key.filter(|key| level < key.level) => {
                 format!("{source}: {}", key.refusal("upgrade all agents"))
@@ -257,6 +258,9 @@ impl ChannelPoller {
                     "{source} has a deployinator.toml, which needs fleet level {}: upgrade all agents",
                     since::DATABASES
                 )
+            }
+            Ok(release) if let Err(text) = split_data::check(&fleet, &self.service, &release) => {
+                format!("{source}: {text}; {}", split_data::HINT)
             }
             Ok(release) => {
                 self.distribution.share_archive(&self.service, &release).await;

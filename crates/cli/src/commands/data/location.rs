@@ -59,7 +59,10 @@ impl Location {
         }
 
         let mut services = context.client.status(None).await?.services;
-        services.retain(|it| it.host(&found.host).is_some_and(|host| host.parked.is_some()));
+        services.retain(|it| {
+            it.host(&found.host)
+                .is_some_and(|host| host.parked.is_some() && !host.is_transferring())
+        });
         Ok(Self {
             host: found.host.parse().map_err(|error| lookup::invalid_id(&error))?,
             stands_by: found.stands_by,
@@ -88,6 +91,18 @@ impl Location {
     async fn list(&self, measure: bool) -> Result<v1::ListDataResponse, Failure> {
         let request = v1::ListDataRequest { target: Some(self.target.clone()), measure };
         Ok(self.client.list_data(request).await?)
+    }
+
+    /// Fails if another host has the current data.
+    pub(super) fn check_not_superseded(&self, service: &ServiceStatus) -> Result<(), Failure> {
+        let owner = service.hosts.iter().find(|it| !it.stands_by).map(|it| &it.host);
+        let Some(owner) = owner.filter(|_| self.stands_by) else { return Ok(()) };
+        let text =
+            format!("{} stands by, because {owner} has the data of {}", self.host, service.service);
+        let next = format!(
+            "omit --host. If {owner} is permanently gone, first run `deployinator hosts remove {owner} --reason WHY`"
+        );
+        Err(refusal(text, &next))
     }
 
     /// The agent stops a service by a drain, which a stuck host never begins.
@@ -186,7 +201,9 @@ fn starting(
     let mut pending = Vec::new();
     for name in services {
         match status.service(name.as_str()).and_then(|it| Some((it, it.host(host.as_str())?))) {
-            Some((service, found)) if found.phase() != Some(HostPhase::Stuck) => {
+            Some((service, found))
+                if !found.stands_by && found.phase() != Some(HostPhase::Stuck) =>
+            {
                 pending.extend(Goal::In.pending(service, found));
             }
             _ => {
@@ -204,16 +221,32 @@ fn only_host(service: &ServiceStatus) -> Result<&v1::HostStatus, Failure> {
     let running: Vec<_> = service.hosts.iter().filter(|it| !it.stands_by).collect();
     match running[..] {
         [only] => Ok(only),
-        [] => Err(refusal(
-            format!("no host has the data of {name}"),
-            &format!("restore it: `deployinator data restore {name} --from FILE --host HOST`"),
-        )),
+        [] => Err(without_data_host(service)),
         _ => Err(Failure::new(
             Exit::Usage,
             format!("{name} runs on {}", join(running.iter().map(|it| &it.host))),
             Some("choose one with --host"),
         )),
     }
+}
+
+/// The last data host may still have folders that are newer than any backup.
+fn without_data_host(service: &ServiceStatus) -> Failure {
+    let name = &service.service;
+    let owner = service.data_host.as_deref().unwrap_or("HOST");
+    let first = if service.host(owner).is_some() {
+        format!(
+            "save them: `deployinator data save {name} --host {owner} --to FILE`. Restore that file, or else a backup"
+        )
+    } else {
+        format!("add it to {name} again. Otherwise restore a backup")
+    };
+    refusal(
+        format!("the data of {name} is on {owner}, which has left the service or was reinstalled"),
+        &format!(
+            "if {owner} still has the folders, {first}: `deployinator data restore {name} --from FILE --host HOST`"
+        ),
+    )
 }
 
 pub(super) fn not_a_host(context: &Context, service: &ServiceStatus, host: &HostId) -> Failure {

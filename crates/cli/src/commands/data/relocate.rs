@@ -3,7 +3,7 @@
 
 use api::v1::{SaveDataRequest, ServiceStatus};
 use model::HostId;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::{
     announce,
@@ -11,7 +11,12 @@ use super::{
     refusal,
     transfer::{self, QUEUED_CHUNKS, Transfer},
 };
-use crate::{args::MoveData, commands::Context, failure::Failure};
+use crate::{
+    args::MoveData,
+    commands::{Context, shared::host_data},
+    failure::Failure,
+    render::{Printer, warn},
+};
 
 pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Failure> {
     let MoveData { to, common } = args;
@@ -46,6 +51,12 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
             target.services()
         );
         return Err(refusal(text, "try again once both hosts have the same release and accounts"));
+    }
+    host_data::warn_of_unused(name, from.as_str(), &source.listing);
+    if service.host(from.as_str()).is_some_and(|it| it.parked.is_some() && !it.is_transferring()) {
+        warn(&format!(
+            "{from} is drained, but that will not keep {services} from starting on {to}"
+        ));
     }
     announce(
         context,
@@ -95,6 +106,7 @@ async fn copy_and_switch(
 
     context.printer.pending(args.to.as_str(), &service.service, "receiving the data");
     let (chunks, queued) = mpsc::channel(QUEUED_CHUNKS);
+    let (result, stopped) = oneshot::channel();
     let forward = async {
         while let Some(chunk) = next.take() {
             count(&chunk);
@@ -102,12 +114,22 @@ async fn copy_and_switch(
             let _ = chunks.send(chunk).await;
             next = save.next_chunk().await?;
         }
+        let _ = result.send(save.result.stopped.clone());
         drop(chunks);
-        Ok(())
+        // Fails when the stream ends, because the source then accepts commands and restores again.
+        save.next_chunk().await
     };
-    let ((), kept) = tokio::try_join!(forward, Transfer::restore(context, target, false, queued))?;
-
-    context.printer.pending(args.to.as_str(), &service.service, "taking over");
-    target.take_over(context, save.result.stopped.clone()).await?;
-    Ok(kept)
+    let switch = async {
+        let kept = Transfer::restore(context, target, false, queued).await?;
+        let stopped = stopped.await.unwrap_or_default();
+        let mut printer = Printer::new(context.options.output, context.options.color);
+        printer.pending(args.to.as_str(), &service.service, "taking over");
+        target.take_over(context, stopped).await?;
+        Ok(kept)
+    };
+    tokio::select! {
+        biased;
+        Err(failure) = forward => Err(failure),
+        result = switch => result,
+    }
 }

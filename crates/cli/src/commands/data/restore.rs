@@ -2,19 +2,21 @@
 //! one takes its place.
 
 use std::{
+    collections::BTreeSet,
     fs::File,
     io::{self, IsTerminal as _, Read as _},
     os::fd::AsFd as _,
     path::Path,
 };
 
-use api::{DATA_CHUNK_BYTES, Exit};
+use api::{DATA_CHUNK_BYTES, Exit, v1::ServiceStatus};
+use config::Definition;
+use model::{HostId, Release};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
     announce,
-    location::Location,
-    refusal,
+    location::{Location, not_a_host},
     transfer::{self, QUEUED_CHUNKS, Transfer},
 };
 use crate::{args::RestoreData, commands::Context, failure::Failure};
@@ -28,17 +30,9 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
 
     let service = super::service(context, &args.common).await?;
     let mut target = Location::find(context, &service, args.host.as_ref()).await?;
-    if target.stands_by
-        && let Some(owner) = service.hosts.iter().find(|it| !it.stands_by).map(|it| &it.host)
-    {
-        let text = format!(
-            "{} stands by, because {owner} has the data of {}",
-            target.host, service.service
-        );
-        let next = format!(
-            "omit --host. If {owner} is permanently gone, first run `deployinator hosts remove {owner} --reason WHY`"
-        );
-        return Err(refusal(text, &next));
+    target.check_not_superseded(&service)?;
+    if target.stands_by {
+        check_has_partners(context, &service, &target.host).await?;
     }
     target.check_stoppable()?;
     target.check_restorable(context).await?;
@@ -68,6 +62,27 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
     let mut done = target.done("data restore", format!("restored {subject} with {content}"));
     done.details.extend(kept);
     target.finish(context, &args.common, &done).await
+}
+
+/// Services that name the same folder must get the same data host.
+async fn check_has_partners(
+    context: &Context,
+    service: &ServiceStatus,
+    host: &HostId,
+) -> Result<(), Failure> {
+    let Some(Ok(release)) = service.completed.clone().map(Release::try_from) else { return Ok(()) };
+    let definition =
+        |name: &str| Definition::of(&release, &name.parse().ok()?, &BTreeSet::new()).ok();
+    let own = definition(&service.service).unwrap_or_default();
+
+    let status = context.client.status(None).await?;
+    for other in release.services().filter_map(|it| status.service(it.name.as_str())) {
+        let shares = definition(&other.service).is_some_and(|it| own.common_folder(&it).is_some());
+        if shares && other.data_host.is_some() && other.host(host.as_str()).is_none() {
+            return Err(not_a_host(context, other, host));
+        }
+    }
+    Ok(())
 }
 
 fn open(path: &Path) -> io::Result<File> {

@@ -36,13 +36,15 @@ pub(super) async fn run(context: &mut Context, args: &SaveData) -> Result<u8, Fa
 
     let service = super::service(context, &args.common).await?;
     let source = Location::find(context, &service, args.host.as_ref()).await?;
+    // Even with `--live`: a scheduled backup must not go on saving the copy that a move left behind.
+    source.check_not_superseded(&service)?;
     let subject = format!("{} on {}", source.services(), source.host);
     let stops = !args.live && !source.stands_by;
     if stops {
         source.check_stoppable()?;
         announce(context, &args.common, &format!("this stops {subject} until the data is saved"))?;
     } else if source.stands_by {
-        warn(&format!("{} stands by, so this is not the current data", source.host));
+        warn(&format!("{} stands by, so its data may be outdated", source.host));
     }
 
     scratch::with_cleanup(async {

@@ -137,8 +137,7 @@ fn serving_release(service: &ServiceStatus) -> Result<&Release, Failure> {
     let release = release.ok_or_else(|| {
         refusal(format!("{name} has no completed release"), "deploy one there first")
     })?;
-    let mut included =
-        service.hosts.iter().filter(|host| host.excluded.is_none() && host.parked.is_none());
+    let mut included = service.hosts.iter().filter(|host| host.is_included());
     let is_other = |other: Option<&Release>| other.is_some_and(|other| other.id != release.id);
     let is_mixed = included.any(|host| is_other(host.current.as_ref()));
     if is_mixed || service.active.as_ref().is_some_and(|active| is_other(active.target.as_ref())) {

@@ -260,8 +260,7 @@ fn input<'a>(
     service: &'a Service,
     service_status: &v1::ServiceStatus,
 ) -> RevertInput<'a> {
-    let hosts =
-        service_status.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
+    let hosts = service_status.hosts.iter().filter(|host| host.is_included());
     let running = hosts.flat_map(|host| {
         host.current.iter().chain(host.change.iter().flat_map(|change| &change.to))
     });

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use api::{
     Client,
-    v1::{DataTarget, ListDataRequest, ListDataResponse, ServiceStatus, StatusResponse},
+    v1::{
+        DataTarget, HostStatus, ListDataRequest, ListDataResponse, ServiceStatus, StatusResponse,
+    },
 };
-use model::fleet::since;
+use model::{Release, fleet::since};
 use provision::join;
 use tokio::time::timeout;
 
@@ -21,11 +23,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the service's completed release names persistent folders for it.
 pub(crate) fn has_folders(service: &ServiceStatus) -> bool {
-    let definition = service.completed.as_ref().and_then(|it| it.definition.as_ref());
-    let own = definition.and_then(|all| {
-        all.services.iter().find(|it| it.service == service.service).or(all.fallback.as_ref())
-    });
-    own.iter().flat_map(|it| &it.settings).any(|it| it.key == "persistent" && it.value != "[]")
+    let Some(Ok(release)) = service.completed.clone().map(Release::try_from) else { return false };
+    service.service.parse().ok().and_then(|name| release.service(&name)?.persistent()).is_some()
 }
 
 /// Returns a connection to the host, and its folders.
@@ -54,47 +53,113 @@ pub(crate) async fn warn_of_only_copies(
         let (leaving, staying): (Vec<_>, Vec<_>) =
             service.hosts.iter().partition(|it| leaves(&service.service, &it.host));
         let heir = staying.iter().find(|it| it.silent_ms.is_none()).map(|it| it.host.as_str());
-        if service.data_host.is_none() && !has_folders(service) {
+        let is_defined = service.completed.as_ref().is_some_and(|it| it.definition.is_some());
+        if service.data_host.is_none() && !is_defined {
             continue;
         }
-        for host in leaving.iter().filter(|it| !it.stands_by) {
-            let listed = timeout(LIST_TIMEOUT, list(context, service, &host.host)).await;
-            let listing = listed.ok().and_then(Result::ok).map(|(_, listing)| listing);
-            if let Some(text) = warning(service, &host.host, listing, heir) {
+
+        for host in leaving {
+            let mut listing = ListDataResponse::default();
+            if host.silent_ms.is_none()
+                && let Ok(Ok((_, listed))) =
+                    timeout(LIST_TIMEOUT, list(context, service, &host.host)).await
+            {
+                listing = listed;
+            }
+            if let Some(text) = warning(service, host, &listing, heir) {
                 warn(&text);
             }
+            warn_of_unused(&service.service, &host.host, &listing);
         }
     }
 }
 
+pub(crate) fn warn_of_unused(service: &str, host: &str, listing: &ListDataResponse) {
+    if !listing.unused.is_empty() {
+        warn(&format!(
+            "only {host} has this data from earlier releases of {service}: {}. No save or move includes it, so copy what you need",
+            join(&listing.unused)
+        ));
+    }
+}
+
+/// `listing` has no folders if the host could not list them.
 fn warning(
     service: &ServiceStatus,
-    host: &str,
-    listing: Option<ListDataResponse>,
+    status: &HostStatus,
+    listing: &ListDataResponse,
     heir: Option<&str>,
 ) -> Option<String> {
     let name = &service.service;
-    let to = heir.unwrap_or("HOST");
-    let Some(listing) = listing else {
-        return Some(format!(
-            "only {host} has its persistent folders of {name}, and this machine cannot list them. Once it is \
-             removed, restore a backup: `deployinator data restore {name} --host {to} --from FILE`"
-        ));
-    };
-    let has_one_host = service.data_host.is_some();
-    let folders = listing.folders.iter().filter(|it| it.has_data || has_one_host);
-    let paths = join(folders.map(|it| &it.path));
+    let host = &status.host;
+    // A reinstalled data host stands by, but may have kept its folders.
+    let is_data_host = service.data_host.as_ref() == Some(host);
+    if status.stands_by && !is_data_host {
+        return None;
+    }
+    let folders = listing.folders.iter().filter(|it| it.has_data || is_data_host);
+    let mut paths = join(folders.map(|it| &it.path));
+    if listing.folders.is_empty() && has_folders(service) {
+        paths.push_str("its persistent folders");
+    }
 
+    let to = heir.unwrap_or("HOST");
+    let restore = |file: &str| {
+        format!(
+            "To replace the folders of {to} with it: `deployinator data restore {name} --host {to} --from {file}`"
+        )
+    };
     let file = format!("{name}-{host}.tar");
     let save = format!("Save it first: `deployinator data save {name} --host {host} --to {file}`");
-    let advice = match heir {
-        None => save,
-        Some(_) if has_one_host => format!(
+    let advice = if status.silent_ms.is_some() {
+        format!(
+            "If you cannot bring {host} back, power it off, remove it, and find a backup. {}",
+            restore("FILE")
+        )
+    } else if heir.is_none() {
+        save
+    } else if is_data_host && !status.stands_by {
+        format!(
             "Without it, {name} starts nowhere. Move it first: `deployinator data move {name} --to {to}`"
-        ),
-        Some(_) => format!(
-            "{save}. To replace the folders of {to} with it: `deployinator data restore {name} --host {to} --from {file}`"
-        ),
+        )
+    } else {
+        format!("{save}. {}", restore(&file))
     };
     (!paths.is_empty()).then(|| format!("only {host} has this data of {name}: {paths}. {advice}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use api::v1;
+
+    use super::*;
+
+    #[test]
+    fn only_a_silent_host_is_replaced_with_a_backup() {
+        let settings = vec![v1::Setting { key: "persistent".into(), value: r#"["a"]"#.into() }];
+        let web = v1::ServiceDefinition { service: "web".into(), settings, ..Default::default() };
+        let release = v1::Release {
+            id: "dir-1".into(),
+            source: "/releases/1".into(),
+            definition: Some(v1::Definition { services: vec![web], ..Default::default() }),
+            ..Default::default()
+        };
+        let service = ServiceStatus {
+            service: "web".into(),
+            data_host: Some("h1".into()),
+            completed: Some(release),
+            ..Default::default()
+        };
+
+        for (silent_ms, stands_by, advice) in [
+            (None, false, "data move web"),
+            (None, true, "data save web"),
+            (Some(1), false, "power it off"),
+        ] {
+            let host = HostStatus { host: "h1".into(), silent_ms, stands_by, ..Default::default() };
+            let text = warning(&service, &host, &ListDataResponse::default(), Some("h2")).unwrap();
+            assert!(text.contains(advice), "{text}");
+            assert_eq!(text.contains("backup"), silent_ms.is_some(), "{text}");
+        }
+    }
 }

@@ -12,9 +12,10 @@ pub(crate) async fn confirm_restart(
 ) -> Result<(), Failure> {
     let mut has_warned = false;
     for service in services {
-        if let Some(status) = context.try_status(service).await
+        if let Ok(fleet) = context.client.status(Some(service)).await
+            && let Some(status) = fleet.service(service.as_str())
             && let Some(Ok(release)) = status.completed.clone().map(Release::try_from)
-            && let Some(warning) = status.overlap_warning(&release, None)
+            && let Some(warning) = status.overlap_warning(&release, None, fleet.fleet_level)
         {
             render::warn(&warning);
             has_warned = true;

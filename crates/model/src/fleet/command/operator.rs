@@ -29,6 +29,9 @@ pub struct Operator {
 }
 
 impl Operator {
+    /// The name under which an agent drains its host for a save or restore, and admits it again.
+    pub const DATA_TRANSFER: &str = "a data transfer";
+
     /// An operator with an unverified name.
     #[must_use]
     pub fn new(name: impl Into<String>, reason: impl Into<String>) -> Self {

@@ -99,12 +99,17 @@ impl ServiceContext<'_> {
     }
 
     /// Whether `"per-host"` has completed, or nothing has. A release without the key frees no host,
-    /// because each would start with empty folders.
+    /// because each would start with empty folders. Nor does a rollback, because a former data host
+    /// would serve its old copy.
     fn may_use_all_hosts(&self) -> bool {
         let service = &*self.service;
         let is_per_host = |it: &Release| it.data_mode(self.name) == Some(DataMode::PerHost);
         let mut running = self.members().filter_map(|(_, it)| it.current.as_ref());
-        service.last_completed().is_none_or(is_per_host)
+        let push = service.rollouts().values().next_back().filter(|it| it.deploys_new_code());
+        let is_intended = push.and_then(|it| it.target.as_ref()).is_some_and(is_per_host)
+            || self.members().all(|(_, it)| !it.stands_by);
+
+        service.last_completed().is_none_or(|it| is_per_host(it) && is_intended)
             && service.open_targets().all(is_per_host)
             && service.adoption.is_none()
             && running.all(is_per_host)

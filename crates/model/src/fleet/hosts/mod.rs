@@ -193,6 +193,12 @@ impl HostService {
         self.excluded.is_none() && self.parked.is_none() && !self.stands_by
     }
 
+    /// Whether the host is drained only until a save or restore ends.
+    #[must_use]
+    pub fn is_transferring(&self) -> bool {
+        self.parked.as_ref().is_some_and(|by| by.name == Operator::DATA_TRANSFER)
+    }
+
     /// Whether the host may run a migration or a contract. A drained data host may not, because its
     /// folders may be being copied.
     pub(crate) fn may_run_tasks(&self, service: &Service) -> bool {

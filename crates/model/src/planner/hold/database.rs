@@ -34,7 +34,9 @@ impl Hold {
                 Then(Remedy::RestoreData(self.service.clone()))
             ],
             Obstacle::DataHostLost { host, is_gone: true } => advice![
-                format!("{host} is back with its disk, or you restore a saved copy: "),
+                format!(
+                    "you add {host} to the service again. If it then stands by, save the folders that it still has. Restore that copy, or else a backup: "
+                ),
                 Remedy::RestoreData(self.service.clone())
             ],
             Obstacle::Probation { has_failed: false, .. } => advice!["the probation has ended"],

@@ -30,7 +30,9 @@ impl Planner<'_> {
             };
             let command = match status.host(owner) {
                 Some(_) => format!("`deployinator data move {name} --to {host}`"),
-                None => format!("`deployinator data restore {name} --from FILE --host {host}`"),
+                None => format!(
+                    "add {owner} again and move the data; or, if its disk is lost, `deployinator data restore {name} --from FILE --host {host}`"
+                ),
             };
             notes.push(format!(
                 "{host} stands by for {name}, whose data is on {owner}. To run it on {host} instead: {command}"

@@ -133,7 +133,18 @@ fn describe(
         has_data: folder.exists() && host::data::has_more_than_placeholders(&folder.path),
         bytes: if request.measure { measure(folder).unwrap_or(0) } else { 0 },
     };
+
+    let mut unused = BTreeSet::new();
+    for name in services_of(&folders).union(&[service].into()) {
+        let data = host::data::Data::of(dispatcher.context().state.path(), name);
+        let own = folders.iter().filter(|it| it.service == *name);
+        unused.extend(data.unused(&own.map(|it| it.name.clone()).collect::<Vec<_>>()));
+        unused.extend(data.retained_dir());
+    }
+    unused.retain(|path| folders.iter().all(|it| it.path != *path));
+
     Ok(v1::ListDataResponse {
+        unused: unused.iter().map(|path| path.display().to_string()).collect(),
         folders: distinct(&folders).into_iter().map(to_wire).collect(),
         services: services_of(&folders).iter().map(ToString::to_string).collect(),
         obstacle: obstacle.unwrap_or_default(),

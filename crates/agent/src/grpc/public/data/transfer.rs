@@ -99,6 +99,9 @@ impl Transfer {
         let folders = self.folders()?;
         let mut restore = Restore::begin(self.host.context.state.path(), &folders)?;
 
+        // What a standby host has is outdated, and must not go live beside the archive's data.
+        let resets_rest =
+            archive.is_none() || self.host.assignments.borrow().standby.contains(&self.service);
         let mut skipped = 0;
         if let Some(input) = archive {
             skipped = restore.unpack(&mut Upload {
@@ -106,15 +109,18 @@ impl Transfer {
                 input,
                 chunk: Default::default(),
             })?;
-        } else {
-            for folder in distinct(&folders) {
-                restore.reset(&*self.world(folder)?, folder)?;
-            }
         }
-        for folder in distinct(&folders).into_iter().filter(|it| !restore.replaces(it)) {
-            let name = folder.name.display();
-            self.caller
-                .send(Item::Step(format!("{name} is not in the archive, and stays as it is")))?;
+        for folder in distinct(&folders) {
+            if restore.replaces(folder) {
+                continue;
+            }
+            let outcome = if resets_rest {
+                restore.reset(&*self.world(folder)?, folder)?;
+                "starts empty"
+            } else {
+                "is not in the archive, and stays as it is"
+            };
+            self.caller.send(Item::Step(format!("{} {outcome}", folder.name.display())))?;
         }
         restore.flush()?;
 

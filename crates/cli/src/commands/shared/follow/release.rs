@@ -178,8 +178,7 @@ fn replaced_error(
 /// Fails if a later, failed release is still on a host, so that the earlier success is out of date.
 pub(super) fn check_no_failed_release(service: &ServiceStatus) -> Result<(), Failure> {
     let is_failed = |id: &str| service.quarantine.iter().any(|entry| entry.release == id);
-    let mut hosts =
-        service.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
+    let mut hosts = service.hosts.iter().filter(|host| host.is_included());
     let Some(host) = hosts.find(|host| host.current.as_ref().is_some_and(|it| is_failed(&it.id)))
     else {
         return Ok(());

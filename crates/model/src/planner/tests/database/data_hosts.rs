@@ -86,6 +86,36 @@ fn only_a_completed_per_host_release_frees_the_hosts() {
 }
 
 #[test]
+fn rollback_to_per_host_does_not_start_an_old_copy() {
+    let mut fixture = Fixture::new();
+    remove(&mut fixture, 2);
+    fixture.submit(WEB, push(with_data("c", "per-host")));
+    fixture.submit(WEB, push(with_data("b", "exclusive")));
+    fixture.enrol(2, WEB, false);
+    move_to_h2(&mut fixture);
+
+    assert_eq!(fixture.submit(WEB, Request::Rollback), "h2 c");
+    assert_eq!(fixture.submit(WEB, push(with_data("d", "exclusive"))), "h2 d");
+}
+
+#[test]
+fn push_during_a_transfer_needs_no_person() {
+    for mut fixture in [standby(), Fixture::new()] {
+        let by = Operator::new(Operator::DATA_TRANSFER, "save");
+        fixture.harness.apply(Mutation::DrainHost { host: h(1), services: [name(WEB)].into(), by });
+        fixture.run();
+        fixture.submit(WEB, push(plain_release("c")));
+
+        fixture.assert_held("changing");
+        for (hold, _) in &fixture.harness.holds {
+            assert!(!hold.needs_person, "{hold:?}");
+            assert!(!hold.ends_when().to_string().contains("admit"), "{hold:?}");
+        }
+        assert!(fixture.submit(WEB, Request::Admit { host: h(1) }).contains("h1 c"));
+    }
+}
+
+#[test]
 fn move_needs_the_drain_of_its_copy() {
     let mut fixture = standby();
     fixture.expect_refusal(WEB, restore_on(2));

@@ -1,0 +1,76 @@
+//! An outdated copy never passes for the current data.
+
+use super::*;
+
+async fn start_on_one_host() -> Result<TestFleet> {
+    start(TestFleet::headless(1, "")?, &format!("{IDLE}\ndata = 'one-host'")).await
+}
+
+/// Returns the command that pushes a release with these folders.
+fn push_command(fixture: &TestFleet, folders: &str, mode: &str) -> Result<String> {
+    let root = fixture.dir().join("one");
+    let manifest =
+        format!("version = 1\n[service.web]\n{IDLE}\npersistent = [{folders}]\ndata = '{mode}'");
+    fs::write(root.join("deployinator.toml"), manifest)?;
+    Ok(format!("push {} --wait", root.display()))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn what_a_move_leaves_behind_is_named_and_never_saved() -> Result<()> {
+    let fixture = start_on_one_host().await?;
+    let expect = async |command: &str, result| expect_exit(&fixture, &[], 0, command, result).await;
+    fs::write(stored(&fixture, 0, "photo"), "")?;
+    run_ok(&fixture, &[0], &push_command(&fixture, "'pages'", "one-host")?).await?;
+
+    expect("data move --to h2 --yes", (0, "data/web/storage")).await?;
+    expect("hosts remove h1 --reason test", (64, "data/web/storage")).await?;
+    for flag in ["--yes", "--live"] {
+        expect(&format!("data save --host h1 --to - {flag}"), (5, "h2 has the data")).await?;
+    }
+    expect(&push_command(&fixture, "'pages'", "per-host")?, (0, "also starts on h1"))
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn restore_on_a_former_data_host_revives_no_old_folder() -> Result<()> {
+    let mut fixture = start_on_one_host().await?;
+    follow_advice(&fixture, "deployinator data save --to FILE").await?;
+    run_ok(&fixture, &[0], &push_command(&fixture, "'storage', 'pages'", "one-host")?).await?;
+    let page = stored(&fixture, 0, "../pages/old");
+    fs::write(&page, "")?;
+    run_ok(&fixture, &[0], "data move --to h2 --yes").await?;
+    fixture.fleet.destroy_host(1)?;
+    wait_for_output(&fixture, "status web", "unreachable").await?;
+    let advice = run_ok(&fixture, &[0], "hosts remove h2 --reason test --yes").await?;
+
+    expect_exit(&fixture, &[], 0, "data move --to h1 --yes", (5, "if h2 still has")).await?;
+    follow_advice(&fixture, &advice).await?;
+    assert!(!page.exists());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn push_waits_for_a_save() -> Result<()> {
+    let fixture = start_on_one_host().await?;
+    fs::File::create(stored(&fixture, 0, "large"))?.set_len(1 << 30)?;
+    // Nothing reads the archive, so the save stalls.
+    let mut save = cli(&fixture, "data save --to - --yes").stdout(Stdio::piped()).spawn()?;
+    wait_for_output(&fixture, "status web", "stopped for a data transfer").await?;
+
+    let command = push_command(&fixture, "'storage'", "exclusive")?;
+    let end_save = async {
+        wait_for_output(&fixture, "status web", "h1 is drained").await?;
+        let status = run_ok(&fixture, &[0], "status web").await?;
+        save.kill().await?;
+        Ok(status)
+    };
+    let (pushed, status) = tokio::try_join!(run_ok(&fixture, &[0], &command), end_save)?;
+    for output in [pushed, status] {
+        assert!(!output.contains("needs action") && !output.contains("admit"), "{output}");
+    }
+    Ok(())
+}
