@@ -37,7 +37,7 @@ async fn start(mut fixture: TestFleet, keys: &str) -> Result<TestFleet> {
     fixture.fleet.start(0)?;
     wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
         .await?;
-    wait_for_output(&fixture, "status web", "h1").await?;
+    wait_for_output(&fixture, "status web --details", "h1").await?;
     fixture.set_policy("").await?;
     push(&fixture, "one", keys).await?;
 
