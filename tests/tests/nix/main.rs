@@ -132,7 +132,7 @@ async fn push_accepts_result_links_and_build_json() -> Result<()> {
         history.iter().map(|rollout| rollout.provenance.as_ref().map(git_rev)).collect();
     assert_eq!(revs.last(), Some(&Some("1a2b3c4".to_owned())));
     let mut cli = tokio::process::Command::from(fixture.fleet.cli());
-    let text = cli.args(["history", "--service", "web"]).output().await?;
+    let text = cli.args(["history", "--service", "web", "--details"]).output().await?;
     let text = String::from_utf8_lossy(&text.stdout).into_owned();
     ensure!(text.contains("from git 1a2b3c4 by ann, https://ci.example.com/77"), "{text}");
     Ok(())

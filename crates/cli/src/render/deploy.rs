@@ -79,7 +79,7 @@ impl DeployProgress {
     /// Whether the result, the live view or another event says the same.
     fn is_redundant(&mut self, event: &Event) -> bool {
         match &event.detail {
-            Some(Detail::RolloutEnded(_) | Detail::Granted(_)) => true,
+            Some(Detail::RolloutEnded(_)) => true,
             Some(Detail::Migration(moved)) => match moved.state.as_ref().map(|it| it.word()) {
                 Some(MigrationWord::Succeeded) if self.migrated.is_none() => {
                     self.migrated.clone_from(&event.service);
@@ -113,7 +113,9 @@ impl Printer {
             && (self.details || !self.deploy.is_redundant(event))
         {
             let mut event = self.deploy.failures.record_event(event);
-            event.service = event.service.filter(|_| self.names_services);
+            // A migration belongs to the whole push.
+            let is_shared = matches!(event.detail, Some(Detail::Migration(_))) && !self.details;
+            event.service = event.service.filter(|_| self.names_services && !is_shared);
             self.event(&event);
         }
     }

@@ -11,16 +11,17 @@ use super::{Printer, date, short, warn};
 impl Printer {
     /// Prints plans that start no rollout.
     pub(crate) fn rollback_plans(&mut self, plans: &[RevertPlan], dry_run: bool) {
-        plans.iter().for_each(|plan| self.rollback_plan(plan, dry_run));
+        if self.json {
+            return plans.iter().for_each(|plan| self.json_plan(plan, dry_run));
+        }
+        self.rollback_started(plans);
         if dry_run {
             self.progress("nothing was changed (dry run)");
         }
     }
 
-    fn rollback_plan(&mut self, plan: &RevertPlan, dry_run: bool) {
-        if self.json {
-            plan.warnings.iter().for_each(|warning| warn(warning));
-        }
+    fn json_plan(&mut self, plan: &RevertPlan, dry_run: bool) {
+        plan.warnings.iter().for_each(|warning| warn(warning));
         let action = match plan.action() {
             RevertAction::Nothing => "nothing",
             RevertAction::Join => "join",
@@ -29,22 +30,18 @@ impl Printer {
                 "roll_back"
             }
         };
-        let json = || {
-            json!({
-                "item": "rollback_plan",
-                "service": plan.service,
-                "action": action,
-                "goes_forward": plan.action() == RevertAction::Deploy,
-                "to": plan.to,
-                "migrations": plan.migrations.iter().map(|crossed| &crossed.release).collect::<Vec<_>>(),
-                "quarantine": plan.quarantine,
-                "kept_secrets": plan.kept_secrets,
-                "dry_run": dry_run,
-            })
-        };
-        self.print(json, |_| {
-            plan.text.iter().cloned().chain(warnings(plan)).collect::<Vec<_>>().join("\n")
+        let json = json!({
+            "item": "rollback_plan",
+            "service": plan.service,
+            "action": action,
+            "goes_forward": plan.action() == RevertAction::Deploy,
+            "to": plan.to,
+            "migrations": plan.migrations.iter().map(|crossed| &crossed.release).collect::<Vec<_>>(),
+            "quarantine": plan.quarantine,
+            "kept_secrets": plan.kept_secrets,
+            "dry_run": dry_run,
         });
+        self.write(&json.to_string());
     }
 
     pub(crate) fn rollback_started(&mut self, plans: &[RevertPlan]) {

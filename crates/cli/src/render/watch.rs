@@ -1,8 +1,8 @@
 //! The streamed output of `watch`, `--wait` and `events`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Instant};
 
-use api::v1::{Ended, Event, Gap, StatusResponse};
+use api::v1::{Ended, Event, Gap, StatusResponse, event::Detail};
 use model::{RolloutId, ServiceName};
 
 use super::{Printer, ids, json, lay_out, live, paint, status, text, with_fleet_options};
@@ -11,10 +11,12 @@ impl Printer {
     pub(crate) fn event(&mut self, event: &Event) {
         if self.json {
             self.write(&json::event(event).to_string());
-        } else {
+        } else if self.details || !matches!(event.detail, Some(Detail::Granted(_))) {
+            // That a host has its turn shows in its first step.
+            let step = event.text.strip_prefix("granted → ").filter(|_| !self.details);
             let sentence =
                 event.service.as_ref().map(|name| format!("{name}: ")).unwrap_or_default()
-                    + &ids::shortened(&event.text);
+                    + &ids::shortened(step.unwrap_or(&event.text));
             let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
             self.wrapped_line(&text, text::EVENT_INDENT);
         }
@@ -99,10 +101,10 @@ impl Printer {
         if self.json {
             self.write(&json::ended(ended).to_string());
         } else {
-            let took = self
-                .deploy
-                .timeline
-                .summary(self.deploy.started.elapsed(), self.names_services && self.details)
+            // The command may follow another rollout next.
+            let started = std::mem::replace(&mut self.deploy.started, Instant::now());
+            let took = std::mem::take(&mut self.deploy.timeline)
+                .summary(started.elapsed(), self.names_services && self.details)
                 .filter(|_| ended.exit() == 0);
             let mut ended = self.deploy.failures.record_result(service, ended);
             let is_short = ended.exit() == 0 && !self.details;

@@ -143,7 +143,7 @@ async fn commands_use_the_projects_services() -> Result<()> {
     let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     shop.deploy().await?;
     shop.assert_exit("restart --wait", 0, &[]).await?;
-    let history = shop.assert_exit("history", 0, &[" one ", " two "]).await?;
+    let history = shop.assert_exit("history", 0, &["restart (one)", "restart (two)"]).await?;
     assert_eq!(history.matches("restart").count(), 2, "{history}");
     shop.assert_exit("watch", 0, &["watching one", "watching two"]).await?;
     shop.assert_exit("logs", 0, &[]).await?;

@@ -7,7 +7,7 @@ use demo::releases::Recipe;
 use tests::{TestFleet, expect_exit, run_ok, wait_for_output};
 
 /// Commits all files, and returns the abbreviated hash.
-fn commit(checkout: &str) -> Result<String> {
+pub(super) fn commit(checkout: &str) -> Result<String> {
     let script = "git init -q && git add . && git -c user.name=a -c user.email=a@example.com commit --no-gpg-sign -qm change \
                   && git rev-parse --short=12 HEAD";
     let mut command = Command::new("sh");

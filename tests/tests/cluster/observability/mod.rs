@@ -7,3 +7,4 @@ mod domains;
 mod logs;
 mod metrics;
 pub(crate) mod notifications;
+mod results;

@@ -80,8 +80,14 @@ async fn single_host_fails_no_request_during_updates() -> Result<()> {
     };
     expect_exit(&fixture, &[], 0, &(push("r2", None)? + " --dry-run"), (0, "h1 (blue-green)"))
         .await?;
-    expect_exit(&fixture, &[], 0, &(push("r2", None)? + " --wait"), (0, "granted → starting"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &[],
+        0,
+        &(push("r2", None)? + " --wait --details"),
+        (0, "granted → starting"),
+    )
+    .await?;
     assert_eq!(ports_in_service(&fixture), [BESIDE_PORT, BESIDE_PORT + 1]);
     expect_exit(
         &fixture,

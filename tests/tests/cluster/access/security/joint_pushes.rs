@@ -71,7 +71,10 @@ async fn called_agent_and_leader_check_each_service() -> Result<()> {
         ("schema set 1 api --reason restored --yes".into(), (5, "needs operator")),
         (format!("push {other} {both}"), (5, "service.worker.sources")),
         (format!("push {allowed} {both} --dry-run"), (0, "to worker")),
-        (format!("push {allowed} {both} --policy {policy} --wait"), (0, "worker: completed")),
+        (
+            format!("push {allowed} {both} --policy {policy} --wait --details"),
+            (0, "worker: completed"),
+        ),
     ] {
         expect_exit(&fixture, &ci, forwarder, &arguments, expected).await?;
     }

@@ -17,7 +17,8 @@ async fn all_output(fixture: &TestFleet) -> Result<String> {
     let _ = fs::remove_file(&backup);
     run_ok(fixture, &[0], &format!("cluster backup --to {}", backup.display())).await?;
     let mut all = fs::read_to_string(backup)? + &fs::read_to_string(&fixture.fleet.agents[0].log)?;
-    for command in ["status", "status --details", "history", "events", "logs"] {
+    for command in ["status", "status --details", "history", "history --details", "events", "logs"]
+    {
         for output in ["text", "json"] {
             all += &run_cli(fixture, &[0], &format!("{command} --output {output}")).await?.1;
         }
@@ -50,7 +51,9 @@ async fn output_masks_secrets_and_control_characters() -> Result<()> {
     for raw in ["\x1b", "\r", "\nforged", "\u{9b}", "##["] {
         ensure!(!shown.contains(raw), "{raw:?} is in {shown}");
     }
-    wait_for_output(&fixture, "history", "engineer (as ann): why^[[2K^Jforged").await.map(drop)
+    wait_for_output(&fixture, "history --details", "engineer (as ann): why^[[2K^Jforged")
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

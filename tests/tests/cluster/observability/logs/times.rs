@@ -95,9 +95,10 @@ async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
         .kill_on_drop(true);
     ensure!(timeout(WAIT_TIMEOUT, cli.status()).await??.success());
     drop(cli);
-    let mut screen = [0; 24];
+    let mut screen = [0; 26];
     File::from(pty.master).read_exact(&mut screen)?;
-    assert_eq!(screen, e.as_bytes(), "a terminal should show times by default");
+    let expected = format!("{} (UTC)\r\n{}", &e[..10], &e[11..19]);
+    assert_eq!(screen, expected.as_bytes(), "a terminal should show times by default");
 
     append(&log_of(&fixture, 1, 0)?, &"say x\n".repeat(20_000))?;
     assert_eq!(
