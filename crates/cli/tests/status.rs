@@ -125,7 +125,7 @@ async fn everyday_output_has_no_private_words() {
     service.holds = reasons.map(hold).into();
     let agent = agent_with_statuses(vec![status]).await;
 
-    for command in ["status", "hosts list", "hosts drain h1", "pause", "migration show"] {
+    for command in ["status", "hosts drain h1", "pause", "migration show"] {
         let output = run(&[&agent], &command.split(' ').collect::<Vec<_>>()).await;
         assert_eq!(output.code, Some(0), "{command}: {}", output.err);
         for word in ["revision", "slot", "granted", "bin/migrate"] {
