@@ -1,6 +1,7 @@
 //! Runs the CLI binary against scripted agents. All tests share one test binary, to save link time.
 
 mod archives;
+mod arguments;
 mod channel;
 mod closed_pipes;
 mod databases;
