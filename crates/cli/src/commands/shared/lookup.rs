@@ -4,7 +4,7 @@ use api::{
     Exit,
     v1::{HistoryResponse, Release, Rollout, ServiceStatus, StatusResponse},
 };
-use model::{ServiceName, fleet::Provenance, ids::InvalidId};
+use model::{ServiceName, ids::InvalidId};
 
 use crate::{failure::Failure, render::short};
 
@@ -154,10 +154,6 @@ pub(crate) fn is_hash(text: &str) -> bool {
 
 /// Only hashes can be abbreviated: the tag `v1.2.1` is not `v1.2.10`.
 pub(super) fn is_same_revision(recorded: &str, query: &str) -> bool {
-    let (recorded, query) = recorded
-        .strip_suffix(Provenance::DIRTY)
-        .zip(query.strip_suffix(Provenance::DIRTY))
-        .unwrap_or((recorded, query));
     let share_prefix =
         || recorded.bytes().zip(query.bytes()).all(|(one, other)| one.eq_ignore_ascii_case(&other));
     (!query.is_empty() && recorded == query)
@@ -199,8 +195,6 @@ mod tests {
 
     #[test]
     fn a_hash_may_be_abbreviated_and_a_tag_may_not() {
-        assert!(is_same_revision("1a2b3c4d-dirty", "1a2b3-dirty"));
-        assert!(!is_same_revision("1a2b3c4d-dirty", "1a2b3"));
         assert!(
             is_same_revision("1a2b3c4d", "1A2B3")
                 && is_same_revision("1a2b3c4", "1a2b3c4d")
