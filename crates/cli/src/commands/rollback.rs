@@ -63,6 +63,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     let mut snapshot = Snapshot::read(context, &services)
         .await
         .map_err(|failure| suggest_to(failure, argument))?;
+    snapshot.warn_of_full_disks();
     if with_staged_secrets {
         fleet_level::check_at_least(
             since::ORDERED_SECRETS,
@@ -299,6 +300,16 @@ impl Snapshot {
         for host in unreachable.map(|it| &it.host).collect::<BTreeSet<_>>() {
             render::warn(&format!(
                 "{host} is unreachable, and the rollback waits for it. To go on without it: `deployinator hosts exclude {host} --reason WHY`"
+            ));
+        }
+    }
+
+    fn warn_of_full_disks(&self) {
+        let notices = self.status.notices.iter();
+        let full = notices.filter(|it| it.text.starts_with(api::v1::Notice::FULL_DISK));
+        for host in full.flat_map(|it| &it.hosts) {
+            render::warn(&format!(
+                "{host} has a full disk. If the service writes files when it starts, free some space first"
             ));
         }
     }

@@ -10,6 +10,7 @@ mod convert;
 mod definitions;
 mod effects;
 mod failure_counts;
+mod full_disk;
 mod image;
 mod launch;
 mod prestart_checks;
@@ -183,7 +184,8 @@ pub async fn run(
                     current_link::update(&world, &service, &new_ledger);
                 }
                 Effect::Log(text) => info!(%service, "{text}"),
-                Effect::Propose { id, report } => {
+                Effect::Propose { id, mut report } => {
+                    full_disk::excuse_release(&mut report, &world.context.directories.state);
                     // The handoff benchmark matches this message, which means that a report is
                     // being sent.
                     debug!(%service, ?report, "reports");

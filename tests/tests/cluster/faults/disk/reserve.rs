@@ -124,3 +124,27 @@ async fn low_reserve_blocks_a_restart() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
+async fn full_disk_does_not_quarantine_a_rollback_target() -> Result<()> {
+    with_own_mounts(|| async {
+        let (fixture, mut disks) = TestFleet::with_disks(1).await?;
+        let cache = fixture.fleet.agents[0].state.join("application-cache");
+        let prelude = format!("head -c 8000000 /dev/zero >> '{}' || exit 1", cache.display());
+        fixture.serve(&Recipe { prelude, ..Recipe::good("writes") }).await?;
+        let target = served_release(&fixture).await?;
+        fixture.serve(&Recipe::good("release-3")).await?;
+
+        disks[0].fill()?;
+        wait_for_output(&fixture, "status", "has a full disk").await?;
+        expect_exit(&fixture, &[], 0, "rollback --dry-run", (0, "has a full disk")).await?;
+        expect_exit(&fixture, &[], 0, "rollback --wait", (3, "is full")).await?;
+
+        disks[0].repair()?;
+        run_ok(&fixture, &[0], "resume web").await?;
+        fixture.wait_until_all_serve(&target).await?;
+        Ok(())
+    })
+    .await
+}
