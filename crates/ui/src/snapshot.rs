@@ -7,6 +7,7 @@ use std::{
 
 use api::{
     ClientError,
+    application::Push,
     v1::{Cursor, Event, Rollout, ServiceStatus, StatusResponse, WhoAmIResponse},
     view::State,
 };
@@ -79,6 +80,11 @@ impl Snapshot {
         let by_id: BTreeMap<_, _> =
             history.chain(&service.active).chain(&service.next).map(|it| (it.id, it)).collect();
         by_id.into_values().rev().collect()
+    }
+
+    pub(crate) fn push_of<'a>(&'a self, rollout: &'a Rollout) -> Push<'a> {
+        let partners = rollout.joint.iter().filter_map(|name| self.status.service(name));
+        Push::of(rollout, partners.flat_map(|service| self.rollouts(service)))
     }
 
     /// The active or last rollout. An automatic rollback is shown as the end of the rollout that

@@ -133,7 +133,7 @@ impl Browser {
             "{log}"
         );
         for (variant, width, theme) in
-            [("phone", 375, "light"), ("dark", 1200, "dark"), ("light", 1200, "light")]
+            [("phone", 375, "light"), ("dark", 1280, "dark"), ("light", 1280, "light")]
         {
             let screen =
                 json!({ "width": width, "height": 700, "deviceScaleFactor": 1, "mobile": false });

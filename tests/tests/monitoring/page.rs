@@ -1,5 +1,6 @@
 //! `deployinator ui` in a browser, in front of real fleets.
 
+mod applications;
 mod gates;
 mod scripted;
 

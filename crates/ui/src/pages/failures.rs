@@ -31,7 +31,7 @@ pub(super) fn for_rollout(
     let mut failures: Vec<_> = events
         .iter()
         .filter_map(|event| match event.detail.as_ref()? {
-            Detail::Migration(update) => program_failure("bin/migrate", update.state.as_ref()?),
+            Detail::Migration(update) => program_failure("The migration", update.state.as_ref()?),
             Detail::Backup(update) => program_failure("before_migrate", update.state.as_ref()?),
             _ => None,
         })
@@ -43,8 +43,9 @@ pub(super) fn for_rollout(
         let migrations = service.migrations.iter().filter(|migration| {
             rollout.target.as_ref().is_some_and(|to| to.id == migration.release)
         });
-        failures
-            .extend(migrations.filter_map(|it| program_failure("bin/migrate", it.state.as_ref()?)));
+        failures.extend(
+            migrations.filter_map(|it| program_failure("The migration", it.state.as_ref()?)),
+        );
     }
     let host_failures =
         rollout.failures.iter().chain(rollback.into_iter().flat_map(|it| &it.failures));

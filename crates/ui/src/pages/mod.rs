@@ -11,6 +11,7 @@ mod hosts;
 mod jobs;
 mod layout;
 mod overview;
+mod rollback;
 mod rollout;
 mod service;
 mod steps;

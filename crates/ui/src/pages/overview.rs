@@ -1,8 +1,9 @@
-//! The start page: all services, the worst first.
+//! The start page: all applications, the worst first.
 
 use std::collections::BTreeSet;
 
 use api::{
+    application::Application,
     format::{join_truncated, shortened},
     v1::ServiceStatus,
     view::{State, hold_groups},
@@ -21,15 +22,16 @@ pub(super) fn render(page: &Page<'_>) -> Markup {
     let snapshot = page.snapshot;
     let mut services: Vec<_> = snapshot.status.with_system().collect();
     services.sort_by_cached_key(|service| snapshot.state_of(service));
+
+    let mut applications = snapshot.status.applications();
+    applications.extend(
+        snapshot.status.system.iter().map(|it| Application { name: None, services: vec![it] }),
+    );
+    applications.sort_by_cached_key(|it| it.services.iter().map(|it| snapshot.state_of(it)).min());
     html! {
         (hero(page, &services))
         @if !services.is_empty() {
-            section.card #services aria-label="Services" {
-                table {
-                    thead { tr { th { "Service" } th { "State" } th { "Hosts" } th { "Release" } th { "Rollout" } } }
-                    tbody { @for service in &services { (row(page, service)) } }
-                }
-            }
+            div.stack #services { @for application in &applications { (card(page, application)) } }
         }
         @for service in &services { (advice::action_needed(page, service)) }
         (notices(page))
@@ -60,7 +62,24 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
     widgets::hero(tone, &title, &summary)
 }
 
-fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+fn card(page: &Page<'_>, application: &Application<'_>) -> Markup {
+    let commit = application.commit();
+    html! {
+        section.card id={ "application-" (application.services[0].service) } {
+            header {
+                h2 { (application.title()) }
+                span.muted { (application.domains().join(", ")) }
+                @if let Some(commit) = &commit { span.aside { "commit " (commit) } }
+            }
+            table {
+                thead { tr { th { "Service" } th { "State" } th { "Hosts" } th { "Release" } th.wide { "Rollout" } } }
+                tbody { @for service in &application.services { (row(page, service, commit.is_none())) } }
+            }
+        }
+    }
+}
+
+fn row(page: &Page<'_>, service: &ServiceStatus, shows_commit: bool) -> Markup {
     let name = &service.service;
     let snapshot = page.snapshot;
     html! {
@@ -68,17 +87,17 @@ fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
             th scope="row" { a href=(page.link(Route::Service(name))) { (name) } }
             td {
                 (badge(widgets::state(snapshot.state_of(service))))
-                @for problem in service.jobs.iter().filter_map(jobs::problem) { p.small { (problem) } }
+                @for problem in service.jobs.iter().filter_map(jobs::problem) { p.small { (Tone::Warn) " " (problem) } }
             }
             td { (hosts::meter(service)) p.small.muted { (hosts::capacity(service)) } }
             td {
                 (widgets::release(service.completed.as_ref(), name))
-                @if let Some(commit) = service.commit() { div { "commit " (commit) } }
+                @if let Some(commit) = service.commit().filter(|_| shows_commit) { div { "commit " (commit) } }
             }
             td.wide {
                 @if let Some(current) = snapshot.current_rollout(service) {
                     a href=(page.link(Route::Rollout(name, current.id))) { "r" (current.id) }
-                    " " (rollout::live_state(service, current).1)
+                    " " (rollout::explained_state(page, service, current).1)
                     @if let Some(active) = &service.active { ", " (steps::overall_progress(page, service, active)) }
                     @else if let Some(at_ms) = current.ended_ms {
                         span.muted { " at " (widgets::time(at_ms, snapshot.polled_at_ms)) }

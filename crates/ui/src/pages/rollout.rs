@@ -13,7 +13,7 @@ use super::{
 use crate::{route::Route, timeline::Timeline};
 
 pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
-    let (tone, state) = live_state(service, rollout);
+    let (tone, state) = explained_state(page, service, rollout);
     let name = &service.service;
     let summary = html! { "A rollout of " a href=(page.link(Route::Service(name))) { (name) } };
     let is_open = rollout.ended_ms.is_none();
@@ -31,7 +31,7 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout
 pub(super) fn card(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
     html! {
         section.card #rollout {
-            header { h2 { "Rollout r" (rollout.id) } (badge(live_state(service, rollout))) span.aside { (change(rollout)) } }
+            header { h2 { "Rollout r" (rollout.id) } (badge(explained_state(page, service, rollout))) span.aside { (change(rollout)) } }
             (steps::render(page, service, rollout))
             div.more.inline {
                 span { "Started " (widgets::time(rollout.began_ms, page.snapshot.polled_at_ms)) }
@@ -73,11 +73,25 @@ pub(super) fn live_state(service: &ServiceStatus, rollout: &Rollout) -> (Tone, S
     gates::held_state(service, rollout).unwrap_or_else(|| state(rollout))
 }
 
+/// Like [`live_state`], but names the other service that has ended a joint push.
+pub(super) fn explained_state(
+    page: &Page<'_>,
+    service: &ServiceStatus,
+    rollout: &Rollout,
+) -> (Tone, String) {
+    let (tone, label) = live_state(service, rollout);
+    if rollout.ended_ms.is_none() {
+        return (tone, label);
+    }
+    (tone, page.snapshot.push_of(rollout).state_of(rollout))
+}
+
 pub(super) fn state(rollout: &Rollout) -> (Tone, String) {
     let outcome = rollout.phase.as_ref().map(|phase| phase.outcome());
     let tone = match (rollout.phase_kind(), outcome) {
         (RolloutWord::Ended, Some(Outcome::Completed)) => Tone::Good,
         (RolloutWord::Ended, Some(Outcome::Superseded | Outcome::Aborted)) => Tone::Off,
+        _ if rollout.is_left_out() => return (Tone::Off, "not changed".into()),
         (RolloutWord::Ended, _) => Tone::Bad,
         (RolloutWord::Halted | RolloutWord::RollingBack, _) => Tone::Warn,
         _ if rollout.paused.is_some() => return (Tone::Warn, "paused".into()),

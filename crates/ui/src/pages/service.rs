@@ -6,9 +6,10 @@ use api::{
     view::State,
 };
 use maud::{Markup, html};
+use model::fleet::Provenance;
 
 use super::{
-    Page, activity, advice, failures, gates, hosts, jobs, rollout,
+    Page, activity, advice, failures, gates, hosts, jobs, rollback, rollout,
     widgets::{self, Tone, badge, operator},
 };
 use crate::route::Route;
@@ -46,11 +47,17 @@ fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         return widgets::hero(Tone::Pending, &headline(service, state), &summary);
     }
     let summary = html! {
+        @if let Some(application) = service.application_name() { "Part of " (application) " · " }
         @if state == State::Unknown { "Last known: " }
         (hosts::capacity(service)) " · " (widgets::release(service.completed.as_ref(), name))
         @if let Some(commit) = service.commit() { " · commit " (commit) }
         @if let Some(by) = &service.stopped { " · stopped by " (operator(by)) }
     };
+    if state == State::Ok
+        && let Some(problem) = service.jobs.iter().find_map(jobs::problem)
+    {
+        return widgets::hero(Tone::Warn, &format!("{name}: {problem}"), &summary);
+    }
     widgets::hero(widgets::state(state).0, &headline(service, state), &summary)
 }
 
@@ -94,7 +101,12 @@ fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                             tr id={ "history-" (entry.id) } {
                                 th scope="row" { a href=(page.link(Route::Rollout(name, entry.id))) { "r" (entry.id) } }
                                 td { (badge(rollout::live_state(service, entry))) }
-                                td { (rollout::change(entry)) }
+                                td {
+                                    (rollout::change(entry))
+                                    @if let Some(origin) = entry.provenance.as_ref().filter(|it| !it.git_rev.is_empty()) {
+                                        p.small.muted { "commit " (Provenance::describe_revision(&origin.git_rev)) }
+                                    }
+                                }
                                 td.wide { @if let Some(by) = &entry.by { (shortened(&by.reason)) } }
                                 td.number { (widgets::time(entry.began_ms, page.snapshot.polled_at_ms)) }
                                 td.number { (rollout::duration(page, entry)) }
@@ -127,23 +139,12 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                 );
             }
         }
-        None if service.completed.is_some() => {
-            advice.push(format!(
-                "Preview a rollback `deployinator rollback --service {name} --dry-run`"
-            ));
-            let floor = service.database.as_ref().map_or(0, |database| database.floor);
-            if let (Some(from), Some(to)) = (&service.completed, &service.rollback_target)
-                && floor <= to.generation()
-            {
-                let from = short(&from.id);
-                let to = short(&to.id);
-                advice.push(format!(
-                    "Roll back to {to} `deployinator rollback --service {name} --from {from}`"
-                ));
-            }
-        }
-        None => advice
-            .push(format!("Show the rollout policy `deployinator policy show --service {name}`")),
+        None => match &service.completed {
+            Some(from) => advice.extend(rollback::advice(page, service, from)),
+            None => advice.push(format!(
+                "Show the rollout policy `deployinator policy show --service {name}`"
+            )),
+        },
     }
     if !service.is_system() {
         advice.push(format!("Read the logs `deployinator logs --service {name} --follow`"));
@@ -179,7 +180,7 @@ fn facts(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         service
             .slots
             .iter()
-            .map(|it| ("Slots", format!("{} of {} in use", it.holders.len(), it.limit))),
+            .map(|it| ("Max. unavailable", widgets::count(it.limit as usize, "host"))),
     );
     facts.extend(service.effective_policy().soak_ms.map(|soak_ms| ("Soak", seconds(soak_ms))));
     facts.extend(

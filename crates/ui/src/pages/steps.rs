@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use api::v1::{Outcome, Part, PartState, Rollout, RolloutKind, RolloutWord, ServiceStatus};
+use api::{
+    application::PushStep as Step,
+    v1::{Part, PartState, Rollout, RolloutKind, RolloutWord, ServiceStatus, event::Detail},
+};
 use maud::{Markup, html};
 
 use super::{
@@ -10,28 +13,24 @@ use super::{
     widgets::{Tone, capitalized, count},
 };
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Step {
-    Queue,
-    Stage,
-    Migrate,
-    Canary,
-    Waves,
-    Done,
-}
-
 pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
     let rollback = rollout::rollback(page, service, rollout);
     let held_state = gates::held_state(service, rollout);
     let migrates = rollout.kind() == RolloutKind::Push
         && rollout.target.as_ref().is_some_and(|it| it.migrates);
-    let reached =
-        if held_state.is_some() { blocked_step(rollout, migrates) } else { current_step(rollout) };
+    let step = current_step(page, rollout);
+    let reached = if held_state.is_some() { blocked_step(rollout, step, migrates) } else { step };
+    let cause = page.snapshot.push_of(rollout).decisive();
     let is_over = rollout.ended_ms.is_some() || rollback.is_some();
     let current = match rollback {
         Some(rollback) if rollback.aborted => (Tone::Off, "aborted".to_owned()),
         Some(_) if rollout.fired_alarm.is_some() => (Tone::Bad, "alarm fired".to_owned()),
+        Some(_) if rollout.failures.is_empty() && !rollout.joint.is_empty() => {
+            (Tone::Off, "undone".to_owned())
+        }
         Some(_) => (Tone::Bad, "failed".to_owned()),
+        // The services of a push share one migration.
+        None if rollout.is_left_out() && reached == Step::Migrate => rollout::state(cause),
         None => held_state.unwrap_or_else(|| rollout::state(rollout)),
     };
     let item = |step: Step, title: &str, hosts: Option<String>| {
@@ -112,12 +111,12 @@ fn entry(tone: Tone, title: &str, label: &str, hosts: Option<String>) -> Markup 
 }
 
 /// The step that a gate keeps a rollout from beginning or finishing.
-fn blocked_step(rollout: &Rollout, migrates: bool) -> Step {
+fn blocked_step(rollout: &Rollout, current: Step, migrates: bool) -> Step {
     let mut remaining = rollout
         .parts
         .iter()
         .filter(|it| matches!(it.state(), PartState::Pending | PartState::Changing));
-    match current_step(rollout) {
+    match current {
         Step::Stage if migrates => Step::Migrate,
         Step::Stage => Step::Canary,
         step if rollout.waves == 0 => step,
@@ -128,16 +127,21 @@ fn blocked_step(rollout: &Rollout, migrates: bool) -> Step {
 }
 
 /// The step that a rollout is in, or in which it ended.
-fn current_step(rollout: &Rollout) -> Step {
-    let Some(phase) = &rollout.phase else { return Step::Queue };
-    let kind =
-        if phase.word() == RolloutWord::Halted { phase.halted_during() } else { phase.word() };
-    match (kind, phase.outcome(), rollout.waves) {
-        (RolloutWord::Queued, ..) => Step::Queue,
-        (_, Outcome::Completed, _) => Step::Done,
-        (RolloutWord::Migrating, ..) | (_, Outcome::FailedInMigration, _) => Step::Migrate,
-        (.., 2..) => Step::Waves,
-        (RolloutWord::Rolling, ..) | (.., 1) => Step::Canary,
-        _ => Step::Stage,
+fn current_step(page: &Page<'_>, rollout: &Rollout) -> Step {
+    let step = page.snapshot.push_of(rollout).step_of(rollout);
+    if rollout.ended_ms.is_none() {
+        return step;
     }
+
+    // If it was aborted before any host changed, only its events show how far it came.
+    let events =
+        page.snapshot.events_of(&rollout.service).filter(|it| it.rollout == Some(rollout.id));
+    let entered = events.filter_map(|event| match event.detail.as_ref()? {
+        Detail::RolloutMoved(phase) if phase.word() == RolloutWord::Migrating => {
+            Some(Step::Migrate)
+        }
+        Detail::RolloutMoved(phase) if phase.word() == RolloutWord::Rolling => Some(Step::Canary),
+        _ => None,
+    });
+    entered.fold(step, Step::max)
 }

@@ -118,6 +118,7 @@ pub(super) fn show_all(section: &str, shown: usize, total: usize) -> Markup {
 pub(super) fn phase(phase: HostPhase, is_system: bool) -> String {
     match phase.system_label() {
         Some(label) if is_system => label.to_owned(),
+        _ if phase == HostPhase::Granted => "preparing".to_owned(),
         _ if phase == HostPhase::Steady => PhaseKind::Steady.label().to_owned(),
         _ if phase == HostPhase::Parked => PhaseKind::Parked.label().to_owned(),
         _ => phase.to_string(),
