@@ -57,8 +57,7 @@ pub fn main(version: &'static str) -> ExitCode {
         failure::print(&failure, json);
         if saves_policy {
             // An empty file would be a valid policy, which removes all gates.
-            let _ =
-                writeln!(std::io::stdout(), "This is not a policy, because `policy show` failed.");
+            let _ = writeln!(std::io::stdout(), "Not a policy: `deployinator policy show` failed.");
         }
         failure.exit.code()
     });
