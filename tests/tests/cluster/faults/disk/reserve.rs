@@ -129,7 +129,7 @@ async fn low_reserve_blocks_a_restart() -> Result<()> {
 #[ignore = "needs namespaces"]
 async fn full_disk_does_not_quarantine_a_rollback_target() -> Result<()> {
     with_own_mounts(|| async {
-        let (fixture, mut disks) = TestFleet::with_disks(1).await?;
+        let (mut fixture, mut disks) = TestFleet::with_disks(1).await?;
         let cache = fixture.fleet.agents[0].state.join("application-cache");
         let prelude = format!("head -c 8000000 /dev/zero >> '{}' || exit 1", cache.display());
         fixture.serve(&Recipe { prelude, ..Recipe::good("writes") }).await?;
