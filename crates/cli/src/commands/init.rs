@@ -58,6 +58,7 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
     };
     if !project.persistent.is_empty() && confirm::may_ask() && !root.join(manifest::FILE).exists() {
         project.data = data::ask(&project);
+        project.notes.retain(|note| project.data.is_none() || note != data::UNSHARED_NOTE);
     }
 
     let text = template::render(&project, &name);

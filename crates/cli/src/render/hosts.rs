@@ -258,6 +258,9 @@ fn activity(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option
         Some(change) if change.phase() == HostPhase::Parked && host.parked.is_none() => {
             format!("{} {}", paint.busy("stopped"), since(change))
         }
+        Some(change) if change.phase() == HostPhase::Parked && host.is_transferring() => {
+            format!("{} {}", paint.busy("stopped for a data transfer"), since(change))
+        }
         Some(change) if change.phase() == HostPhase::Parked => {
             let by = host.parked.clone().unwrap_or_default();
             let undo_hint = format!("to undo: `deployinator hosts admit {}`", host.host);

@@ -208,6 +208,12 @@ fn describe_state(service: &ServiceStatus, paint: Paint) -> String {
         return match (alarm, &service.completed) {
             (Some(alarm), Some(_)) => format!("{alarm}, on {completed}"),
             (Some(alarm), None) => format!("{alarm}, {not_deployed}"),
+            (None, Some(_))
+                if !service.capacity().serves()
+                    && service.hosts.iter().any(api::v1::HostStatus::is_transferring) =>
+            {
+                format!("{}, on {completed}", paint.busy("STOPPED for a data transfer"))
+            }
             (None, Some(_)) => format!("running {completed}"),
             (None, None) => not_deployed.to_owned(),
         };

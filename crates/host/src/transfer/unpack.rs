@@ -43,7 +43,7 @@ pub(super) fn unpack(
     for entry in archive.entries()? {
         let mut entry = entry.map_err(|error| match error.kind() {
             ErrorKind::Other => {
-                io::Error::other("the archive is damaged, compressed or not a tar file")
+                io::Error::other("the archive is damaged, compressed or not a tar file; pipe a .gz file through gunzip")
             }
             _ => error,
         })?;
@@ -265,7 +265,7 @@ fn check_space(file: &File, bytes: u64) -> io::Result<()> {
     {
         return Err(io::Error::new(
             ErrorKind::StorageFull,
-            "the disk is too full to hold both the old and the new data",
+            "the disk is too full for the new data; any old data stays on it too",
         ));
     }
     Ok(())

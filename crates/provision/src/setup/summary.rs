@@ -140,7 +140,7 @@ pub(super) fn installing(plan: &HostPlan) -> String {
         Some(host) => {
             let copied: Vec<&str> = files.into_iter().filter(|name| !is_generated(name)).collect();
             format!(
-                "installing, with the configuration of {host} ({}); it will run {}",
+                "installing, with the configuration of {host} ({}); it gets {}",
                 copied.join(", "),
                 service_names(plan)
             )

@@ -74,11 +74,16 @@ fn cli(fixture: &TestFleet, arguments: &str) -> Command {
 /// Starts a command, and returns when it has printed `text`.
 async fn run_until(fixture: &TestFleet, arguments: &str, text: &str) -> Result<Child> {
     let mut child = cli(fixture, arguments).stdout(Stdio::piped()).spawn()?;
+    read_until(&mut child, text).await.context(arguments.to_owned())?;
+    Ok(child)
+}
+
+async fn read_until(child: &mut Child, text: &str) -> Result<()> {
     let mut lines = BufReader::new(child.stdout.as_mut().context("missing output")?).lines();
     loop {
         let line = timeout(WAIT_TIMEOUT, lines.next_line()).await??;
-        if line.with_context(|| format!("`{arguments}` did not print {text:?}"))?.contains(text) {
-            return Ok(child);
+        if line.with_context(|| format!("the command did not print {text:?}"))?.contains(text) {
+            return Ok(());
         }
     }
 }

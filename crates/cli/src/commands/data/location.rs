@@ -118,22 +118,37 @@ impl Location {
     /// Fails if the host would refuse a restore, so that nothing is stopped in vain.
     pub(super) async fn check_restorable(&mut self, context: &mut Context) -> Result<(), Failure> {
         let deadline = Instant::now() + STAGING_TIMEOUT;
-        if self.stands_by && !self.listing.obstacle.is_empty() {
-            context.printer.pending(
-                &self.target.host,
-                &self.target.service,
-                &self.listing.obstacle,
-            );
-        }
-        while !self.listing.obstacle.is_empty() {
+        let mut shown = String::new();
+        while let Some(obstacle) = self.obstacle(context).await? {
             if !self.stands_by || Instant::now() >= deadline {
-                let text = format!("{} cannot take the data: {}", self.host, self.listing.obstacle);
+                let text = format!("{} cannot take the data: {obstacle}", self.host);
                 return Err(refusal(text, "once that has changed, run the same command again"));
+            }
+            if obstacle != shown {
+                context.printer.pending(&self.target.host, &self.target.service, &obstacle);
+                shown = obstacle;
             }
             sleep(wait::POLL_INTERVAL).await;
             self.listing = self.list(false).await?;
         }
         Ok(())
+    }
+
+    /// Having a release's files is not enough: the host may lack its runtime.
+    async fn obstacle(&self, context: &Context) -> Result<Option<String>, Failure> {
+        let status = context.client.status(None).await?;
+        for name in self.listing.services.iter().chain([&self.target.service]) {
+            if let Some(service) = status.service(name)
+                && let Some(release) = &service.completed
+                && let Some(host) = service.host(self.host.as_str())
+                && host.stands_by
+                && !host.staged.contains(&release.id)
+            {
+                let why = host.stage_trouble.as_deref().unwrap_or("it is still being fetched");
+                return Ok(Some(format!("the release of {name} is not staged: {why}")));
+            }
+        }
+        Ok(Some(self.listing.obstacle.clone()).filter(|it| !it.is_empty()))
     }
 
     /// Makes this host the one that has the data.
@@ -234,6 +249,7 @@ fn only_host(service: &ServiceStatus) -> Result<&v1::HostStatus, Failure> {
 fn without_data_host(service: &ServiceStatus) -> Failure {
     let name = &service.service;
     let owner = service.data_host.as_deref().unwrap_or("HOST");
+    let to = if let [only] = &service.hosts[..] { &only.host } else { "HOST" };
     let first = if service.host(owner).is_some() {
         format!(
             "save them: `deployinator data save {name} --host {owner} --to FILE`. Restore that file, or else a backup"
@@ -244,7 +260,7 @@ fn without_data_host(service: &ServiceStatus) -> Failure {
     refusal(
         format!("the data of {name} is on {owner}, which has left the service or was reinstalled"),
         &format!(
-            "if {owner} still has the folders, {first}: `deployinator data restore {name} --from FILE --host HOST`"
+            "if {owner} still has the folders, {first}: `deployinator data restore {name} --from FILE --host {to}`"
         ),
     )
 }

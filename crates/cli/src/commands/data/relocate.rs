@@ -61,7 +61,9 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
     announce(
         context,
         common,
-        &format!("this stops {services} until the data is copied from {from} to {to}"),
+        &format!(
+            "this stops {services} until the data is copied from {from} to {to}; an interrupted copy leaves it running on {from}"
+        ),
     )?;
 
     let kept = copy_and_switch(context, args, &source, &target).await?;
@@ -69,6 +71,7 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
     let old = source.listing.folders.iter().map(|folder| &folder.path);
     done = done.line(format!("{from} stands by, and keeps its copy in {}", provision::join(old)));
     done.details.extend(kept);
+    done = done.line(format!("to move back: `deployinator data move {name} --to {from}`"));
     target.finish(context, common, &done).await
 }
 

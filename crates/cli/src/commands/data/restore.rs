@@ -60,7 +60,14 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
     }
 
     let mut done = target.done("data restore", format!("restored {subject} with {content}"));
-    done.details.extend(kept);
+    if !kept.is_empty() {
+        let name = &service.service;
+        done.details.extend(kept);
+        done = done.line(format!(
+            "to undo: `deployinator stop {name} --reason WHY --wait`, swap the folders back on {}, and `deployinator start {name}`",
+            target.host
+        ));
+    }
     target.finish(context, &args.common, &done).await
 }
 

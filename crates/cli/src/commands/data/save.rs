@@ -42,8 +42,12 @@ pub(super) async fn run(context: &mut Context, args: &SaveData) -> Result<u8, Fa
     let stops = !args.live && !source.stands_by;
     if stops {
         source.check_stoppable()?;
-        announce(context, &args.common, &format!("this stops {subject} until the data is saved"))?;
-    } else if source.stands_by {
+        announce(
+            context,
+            &args.common,
+            &format!("this stops {subject} until the data is saved, or you interrupt the command"),
+        )?;
+    } else if source.stands_by && service.data_host.as_deref() != Some(source.host.as_str()) {
         warn(&format!("{} stands by, so its data may be outdated", source.host));
     }
 

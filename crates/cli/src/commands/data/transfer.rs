@@ -89,6 +89,8 @@ pub(super) fn meter(verb: &'static str, bytes: u64) -> impl FnMut(&[u8]) {
     let mut progress = StageProgress { bytes, ..StageProgress::default() };
     move |chunk| {
         progress.bytes_done += chunk.len() as u64;
-        meter.show(verb, progress);
+        if progress.bytes_done >= api::DATA_CHUNK_BYTES as u64 {
+            meter.show(verb, progress);
+        }
     }
 }

@@ -43,6 +43,9 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
             targets.iter().any(|it| it.is_current && it.name.as_str() == host)
         };
         host_data::warn_of_only_copies(context, &status, leaves).await;
+        if !is_whole_fleet && !args.ssh.dry_run {
+            host_data::check_moved(&status, leaves)?;
+        }
     }
     let fleet = session.local.fleet.clone();
     let names = join(targets.iter().map(|it| &it.name));

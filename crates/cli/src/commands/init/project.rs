@@ -308,7 +308,7 @@ impl Project {
 
     fn add_storage_notes(&mut self, dockerfile: Option<&Dockerfile>) {
         if !self.persistent.is_empty() {
-            self.notes.push("a persistent folder is not shared between hosts: with several, keep uploads in object storage, and data on a database server".into());
+            self.notes.push(super::data::UNSHARED_NOTE.into());
         }
         if dockerfile.is_none() && self.services.len() > 1 && !self.persistent.is_empty() {
             let folders = self.persistent.join(", ");

@@ -236,7 +236,9 @@ impl<'a> Plan<'a> {
             ));
         } else {
             effects.push(format!("{name} stays on {}", join(remaining.iter().map(|it| &it.host))));
-            if service.completed.is_some()
+            if remaining.iter().all(|it| it.stands_by) {
+                effects.push(format!("none of those hosts has its data, so {name} will be down"));
+            } else if service.completed.is_some()
                 && remaining.iter().all(|it| it.current != service.completed)
             {
                 effects.push(

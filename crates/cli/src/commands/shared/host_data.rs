@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::{
-    Client,
+    Client, Exit,
     v1::{
         DataTarget, HostStatus, ListDataRequest, ListDataResponse, ServiceStatus, StatusResponse,
     },
@@ -74,6 +74,28 @@ pub(crate) async fn warn_of_only_copies(
     }
 }
 
+/// Fails if a service would stay in the fleet without its data, which could still be moved.
+pub(crate) fn check_moved(
+    status: &StatusResponse,
+    leaves: impl Fn(&str, &str) -> bool,
+) -> Result<(), Failure> {
+    for service in status.services.iter().filter(|it| it.data_host.is_some()) {
+        let name = &service.service;
+        let mut running = service.hosts.iter().filter(|it| !it.stands_by && it.silent_ms.is_none());
+        if let Some(HostStatus { host, .. }) = running.find(|it| leaves(name, &it.host))
+            && let Some(heir) = service.hosts.iter().find(|it| !leaves(name, &it.host))
+        {
+            let text = format!("{name} would be down, because {host} has its data");
+            let next = format!(
+                "move it first: `deployinator data move {name} --to {}`. Or give it up: `deployinator remove {name} --host {host}`",
+                heir.host
+            );
+            return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+        }
+    }
+    Ok(())
+}
+
 pub(crate) fn warn_of_unused(service: &str, host: &str, listing: &ListDataResponse) {
     if !listing.unused.is_empty() {
         warn(&format!(
@@ -94,11 +116,13 @@ fn warning(
     let host = &status.host;
     // A reinstalled data host stands by, but may have kept its folders.
     let is_data_host = service.data_host.as_ref() == Some(host);
-    if status.stands_by && !is_data_host {
-        return None;
-    }
     let folders = listing.folders.iter().filter(|it| it.has_data || is_data_host);
     let mut paths = join(folders.map(|it| &it.path));
+    if status.stands_by && !is_data_host {
+        return (!paths.is_empty()).then(|| format!(
+            "{host} has an earlier copy of the data of {name}: {paths}. If a backup has replaced it, not a move, it may have writes that no other host has"
+        ));
+    }
     if listing.folders.is_empty() && has_folders(service) {
         paths.push_str("its persistent folders");
     }
@@ -133,6 +157,25 @@ mod tests {
     use api::v1;
 
     use super::*;
+
+    #[test]
+    fn data_host_leaves_only_with_its_service() {
+        let host = |name: &str| HostStatus {
+            host: name.into(),
+            stands_by: name == "h2",
+            ..Default::default()
+        };
+        let web = ServiceStatus {
+            data_host: Some("h1".into()),
+            hosts: vec![host("h1"), host("h2")],
+            ..Default::default()
+        };
+        let status = StatusResponse { services: vec![web], ..Default::default() };
+
+        assert!(check_moved(&status, |_, host| host == "h1").is_err());
+        assert!(check_moved(&status, |_, host| host == "h2").is_ok());
+        assert!(check_moved(&status, |_, _| true).is_ok());
+    }
 
     #[test]
     fn only_a_silent_host_is_replaced_with_a_backup() {

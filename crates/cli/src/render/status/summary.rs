@@ -71,7 +71,11 @@ pub(super) fn services(status: &StatusResponse, options: RenderOptions) -> Strin
 
 fn facts(status: &StatusResponse, service: &ServiceStatus, paint: Paint) -> Vec<String> {
     let mut facts = vec![match &service.completed {
-        Some(release) if status.state_of(service) == State::Ok && !service.mixed => {
+        Some(release)
+            if status.state_of(service) == State::Ok
+                && !service.mixed
+                && !service.hosts.iter().any(api::v1::HostStatus::is_transferring) =>
+        {
             let version = service.commit().unwrap_or_else(|| short(&release.id));
             format!("running {version} on {}", count(service.capacity().serving, "host"))
         }

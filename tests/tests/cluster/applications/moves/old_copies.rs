@@ -22,9 +22,11 @@ async fn what_a_move_leaves_behind_is_named_and_never_saved() -> Result<()> {
     let expect = async |command: &str, result| expect_exit(&fixture, &[], 0, command, result).await;
     fs::write(stored(&fixture, 0, "photo"), "")?;
     run_ok(&fixture, &[0], &push_command(&fixture, "'pages'", "one-host")?).await?;
+    fs::write(stored(&fixture, 0, "../pages/index"), "")?;
 
     expect("data move --to h2 --yes", (0, "data/web/storage")).await?;
-    expect("hosts remove h1 --reason test", (64, "data/web/storage")).await?;
+    let warnings = expect("hosts remove h1 --reason test", (64, "data/web/storage")).await?;
+    assert!(warnings.contains("h1 has an earlier copy"), "{warnings}");
     for flag in ["--yes", "--live"] {
         expect(&format!("data save --host h1 --to - {flag}"), (5, "h2 has the data")).await?;
     }
@@ -54,12 +56,38 @@ async fn restore_on_a_former_data_host_revives_no_old_folder() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn move_fails_if_its_save_ends_first() -> Result<()> {
+    let mut fixture = start_on_one_host().await?;
+    // The run delays the save, and the notice about the FIFO marks the end of the archive.
+    let script = "mkfifo storage/fifo; echo ready; while test -e storage/wait; do sleep 0.1; done";
+    fs::write(stored(&fixture, 0, "wait"), script)?;
+    let _run = run_until(&fixture, "run web -- sh storage/wait", "ready").await?;
+    // This drain outlasts the agent, so the fleet would still accept the move.
+    run_ok(&fixture, &[0], "hosts drain h1 --reason test --wait").await?;
+    let mut child = run_until(&fixture, "data move --to h2 --yes", "the run").await?;
+
+    fixture.fleet.signal(1, Signal::STOP)?;
+    fs::remove_file(stored(&fixture, 0, "wait"))?;
+    read_until(&mut child, "left out").await?;
+    fixture.fleet.kill(0)?;
+    fixture.fleet.start(0)?;
+    fixture.fleet.signal(1, Signal::CONT)?;
+
+    let output = timeout(WAIT_TIMEOUT, child.wait_with_output()).await??;
+    assert!(!output.status.success());
+    assert!(!String::from_utf8(output.stdout)?.contains("taking over"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn push_waits_for_a_save() -> Result<()> {
     let fixture = start_on_one_host().await?;
     fs::File::create(stored(&fixture, 0, "large"))?.set_len(1 << 30)?;
     // Nothing reads the archive, so the save stalls.
     let mut save = cli(&fixture, "data save --to - --yes").stdout(Stdio::piped()).spawn()?;
     wait_for_output(&fixture, "status web", "stopped for a data transfer").await?;
+    wait_for_output(&fixture, "status", "STOPPED").await?;
 
     let command = push_command(&fixture, "'storage'", "exclusive")?;
     let end_save = async {

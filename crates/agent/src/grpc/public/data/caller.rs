@@ -94,8 +94,12 @@ impl Caller {
         // An archive's names can exceed the size of a gRPC status. The cause is at the end.
         let text = &text[text.char_indices().nth_back(1000).map_or(0, |(start, _)| start)..];
         tracing::warn!(error = text, "a transfer of data has failed");
-        let status =
-            if self.stop.is_cancelled() { Status::unavailable(text) } else { rejected(text, None) };
+        let hint = "no data was deleted; fix the cause, and run the same command again";
+        let status = if self.stop.is_cancelled() {
+            Status::unavailable(text)
+        } else {
+            rejected(text, Some(hint))
+        };
         tokio::spawn(async move { self.responses.send(Err(status)).await.is_ok() });
     }
 }

@@ -100,7 +100,7 @@ async fn start(
     let running = allowed_service(dispatcher, &service)?;
     if running.stands_by() {
         let text = format!("{host} stands by, and does not have the data of {service}");
-        let hint = format!("run it on the host that has: see `deployinator status {service}`");
+        let hint = format!("see where the data is: `deployinator status {service}`");
         return Err(rejected(text, Some(&hint)));
     }
     let command = Command {
