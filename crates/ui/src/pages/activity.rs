@@ -1,6 +1,9 @@
 //! The latest events.
 
-use api::{format::shortened, v1::Event};
+use api::{
+    format::shortened,
+    v1::{Event, HostPhase, event::Detail},
+};
 use maud::{Markup, html};
 
 use super::{Page, widgets};
@@ -26,7 +29,8 @@ pub(super) fn render<'a>(
     events: impl DoubleEndedIterator<Item = &'a Event>,
     show_service: bool,
 ) -> Markup {
-    let latest: Vec<_> = events.rev().take(EVENTS_SHOWN).collect();
+    let latest: Vec<_> =
+        events.rev().filter(|it| it.kind != "granted").take(EVENTS_SHOWN).collect();
     html! {
         section.card #activity {
             header { h2 { "Recent events" } }
@@ -43,7 +47,7 @@ pub(super) fn render<'a>(
                                 strong { (name) } " "
                             }
                             @if let (Some(id), None) = (event.rollout, &event.host) { strong { "r" (id) } " " }
-                            (shortened(&event.text))
+                            (shortened(&text(page, event)))
                             @if !event.tail.is_empty() {
                                 details { summary.muted { "Output" } (widgets::output(&event.tail)) }
                             }
@@ -52,5 +56,22 @@ pub(super) fn render<'a>(
                 }
             }
         }
+    }
+}
+
+fn text(page: &Page<'_>, event: &Event) -> String {
+    match &event.detail {
+        Some(Detail::HostMoved(moved)) if moved.from() == HostPhase::Granted => {
+            event.text.trim_start_matches("granted → ").to_owned()
+        }
+        Some(Detail::RolloutEnded(_)) => {
+            let service = page.snapshot.status.service(event.service());
+            let mut rollouts = service.into_iter().flat_map(|it| page.snapshot.rollouts(it));
+            match rollouts.find(|it| Some(it.id) == event.rollout && it.is_left_out()) {
+                Some(rollout) => page.snapshot.push_of(rollout).state_of(rollout),
+                None => event.text.clone(),
+            }
+        }
+        _ => event.text.clone(),
     }
 }

@@ -41,9 +41,13 @@ impl Site {
         for agent in &fixture.fleet.agents {
             let daemon = AgentCommand::new(fixture.agent_program(), &agent.config);
             daemon.replace("[store]", "[store]\nkeep_releases = 2")?;
-            daemon.replace("[service.web]", "[service.store]\n[service.worker]\n[service.web]")?;
-            daemon.replace("probe = { kind = \"http\", path = \"/healthz\" }", "")?;
-            daemon.replace(&format!("port = {}\n", demo::fleet::SERVICE_PORT), "")?;
+
+            // Leave the services' settings to the releases.
+            let config = fs::read_to_string(&agent.config)?;
+            let (common, _) = config.split_once("[service.web]").context("missing service")?;
+            let services = ["web", "store", "worker"]
+                .map(|name| format!("[service.{name}]\nsources = ['upload']\n"));
+            fs::write(&agent.config, format!("{common}{}", services.concat()))?;
         }
         fixture.fleet.start_all()?;
         fixture.fleet.wait_until_formed().await?;
@@ -84,7 +88,7 @@ impl Site {
 
         let policy = self.fixture.dir().join("policy.toml");
         let push = format!(
-            "push {} --git-rev {commit} --policy {} --by ann --wait",
+            "push {} --git-rev {commit} --policy {} --wait",
             root.display(),
             policy.display()
         );
@@ -118,6 +122,7 @@ impl Site {
     async fn assert_hosts(&self, service: &str, commit: &str) -> Result<()> {
         self.visit(service).await?;
         self.browser.wait_for_text("#hero", commit).await?;
+        self.browser.wait_until("!/revision|slot|granted/i.test(document.body.innerText)").await?;
         let status = run_ok(&self.fixture, &[0], "status").await?;
         assert!(has_line(&status, &[service, commit]), "{status}");
 
@@ -174,7 +179,7 @@ async fn page_and_status_match_what_hosts_did() -> Result<()> {
 
     for (commit, broken, summary) in [
         ("4f2a9d1", "", "completed"),
-        ("b7305ce", "migrate", "not changed, because the migration failed"),
+        ("b7305ce", "migrate", "failed in migration"),
         ("61ac8b2", "worker", "rolled back, because worker failed"),
         ("e05d374", "store", "not changed, because store failed"),
     ] {
@@ -187,6 +192,7 @@ async fn page_and_status_match_what_hosts_did() -> Result<()> {
         site.browser.wait_for_text("#application-store", summary).await?;
     }
     site.visit("worker").await?;
+    site.browser.wait_for_text("#activity", "not changed, because store failed").await?;
     site.browser.assert_renders("not-changed").await
 }
 

@@ -146,7 +146,7 @@ async fn open(path: &str) -> Result<(FakeAgent, Page, Browser)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn thousand_hosts_fit_on_a_few_screens() -> Result<()> {
     let (_agent, page, browser) = open("").await?;
-    browser.wait_for_text("#services tbody tr:first-child", "600 of 1000 hosts").await?;
+    browser.wait_for_text("#services .card:first-child", "600 of 1000 hosts").await?;
     browser.assert_renders("large-overview").await?;
     browser.eval("$('[id=\"service-@system\"] a').click()").await?;
     browser.wait_for_text("h1", "@system is healthy").await?;
