@@ -320,7 +320,7 @@ fn hold_advice_names_the_host_if_unambiguous() {
         text(HoldReason::NoFreeSlot { limit: 1, holders, drained: vec![host("h1")] })
     };
     assert!(!slot_advice(&["h1"]).contains("another host"));
-    assert!(slot_advice(&["h1", "h2"]).contains("another host releases"));
+    assert!(slot_advice(&["h1", "h2"]).contains("another host finishes"));
 }
 
 /// Simulates a new leader that has reports from these hosts only.
