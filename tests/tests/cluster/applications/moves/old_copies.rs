@@ -62,8 +62,6 @@ async fn move_fails_if_its_save_ends_first() -> Result<()> {
     let script = "mkfifo storage/fifo; echo ready; while test -e storage/wait; do sleep 0.1; done";
     fs::write(stored(&fixture, 0, "wait"), script)?;
     let _run = run_until(&fixture, "run web -- sh storage/wait", "ready").await?;
-    // This drain outlasts the agent, so the fleet would still accept the move.
-    run_ok(&fixture, &[0], "hosts drain h1 --reason test --wait").await?;
     let mut child = run_until(&fixture, "data move --to h2 --yes", "the run").await?;
 
     fixture.fleet.signal(1, Signal::STOP)?;
@@ -83,7 +81,7 @@ async fn move_fails_if_its_save_ends_first() -> Result<()> {
 #[ignore = "slow"]
 async fn push_waits_for_a_save() -> Result<()> {
     let fixture = start_on_one_host().await?;
-    fs::File::create(stored(&fixture, 0, "large"))?.set_len(1 << 30)?;
+    fs::write(stored(&fixture, 0, "large"), vec![1; 60 << 20])?;
     // Nothing reads the archive, so the save stalls.
     let mut save = cli(&fixture, "data save --to - --yes").stdout(Stdio::piped()).spawn()?;
     wait_for_output(&fixture, "status web", "stopped for a data transfer").await?;
