@@ -71,6 +71,9 @@ impl DataStream {
                 ClientError::NoQuorum { attempted, address, reason, next }
             }
             Disposition::TryNext { reason, .. } => {
+                // rustls appends a link to its manual.
+                let reason =
+                    reason.split(": https://docs.rs").next().unwrap_or_default().to_owned();
                 let check_command = CHECK_COMMAND.into();
                 ClientError::AnswerLost {
                     attempted,

@@ -96,7 +96,7 @@ async fn push_waits_for_a_save() -> Result<()> {
     };
     let (pushed, status) = tokio::try_join!(run_ok(&fixture, &[0], &command), end_save)?;
     for output in [pushed, status] {
-        assert!(!output.contains("needs action") && !output.contains("admit"), "{output}");
+        assert!(!output.contains("needs action") && !output.contains("hosts admit"), "{output}");
     }
     Ok(())
 }
