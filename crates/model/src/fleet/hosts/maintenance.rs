@@ -87,6 +87,10 @@ impl ServiceContext<'_> {
         host: &HostId,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
+        if self.yields_to_operator(host, by) {
+            return Ok(Reply::Done);
+        }
+
         self.host_mut(host)?.parked = Some(by.clone());
         self.revoke(host);
         // A change in progress finishes first. A pending host is dropped.
@@ -108,6 +112,10 @@ impl ServiceContext<'_> {
         host: &HostId,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
+        if self.yields_to_operator(host, by) {
+            return Ok(Reply::Done);
+        }
+
         self.host_mut(host)?.parked = None;
         if self.service.stopped().is_none() {
             self.drop_outdated_release(host)?;
@@ -119,6 +127,13 @@ impl ServiceContext<'_> {
             EventKind::OperatorAction { action: "admit".into(), by: by.clone() },
         );
         Ok(Reply::Done)
+    }
+
+    /// A transfer's request can race with an operator's drain, which it must not replace or end.
+    fn yields_to_operator(&self, host: &HostId, by: &Operator) -> bool {
+        self.level >= since::DATA_HOSTS
+            && by.name == Operator::DATA_TRANSFER
+            && self.host(host).is_ok_and(|it| it.parked.is_some() && !it.is_transferring())
     }
 
     /// Keeps a drained host from restarting a release that the service has replaced, or is

@@ -99,6 +99,18 @@ fn rollback_to_per_host_does_not_start_an_old_copy() {
 }
 
 #[test]
+fn transfer_leaves_an_operators_drain_in_place() {
+    let mut fixture = standby();
+    fixture.submit(WEB, Request::Drain { host: h(1) });
+
+    for request in [Request::Drain { host: h(1) }, Request::Admit { host: h(1) }] {
+        let by = Operator::new(Operator::DATA_TRANSFER, "save");
+        fixture.harness.apply(Mutation::Request { service: name(WEB), by, request });
+    }
+    assert!(fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].parked.is_some());
+}
+
+#[test]
 fn push_during_a_transfer_needs_no_person() {
     for mut fixture in [standby(), Fixture::new()] {
         let by = Operator::new(Operator::DATA_TRANSFER, "save");
