@@ -69,7 +69,7 @@ async fn follow(
         tokio::time::sleep(interval(feed.last())).await;
         match context.client.status(service).await {
             Ok(status) if let Some(name) = application => {
-                feed.update(narrow(status, name.as_str()))
+                feed.update(narrow(status, name.as_str()));
             }
             Ok(status) => feed.update(status),
             Err(error) if error.exit() == Exit::Unavailable => feed.unavailable(&error.to_string()),

@@ -22,7 +22,7 @@ use tokio::{
 use self::writer::Writer;
 
 const NOTES: &str =
-    "command = ['python3', 'notes.py']\nprobe = { kind = 'tcp' }\ndata = 'exclusive'";
+    "command = ['python3', 'notebook.py']\nprobe = { kind = 'tcp' }\ndata = 'exclusive'";
 /// A service that does not start while it has the file `broken`.
 const IDLE: &str = "command = ['sh', '-c', 'test ! -e storage/broken && exec sleep 1000']\n\
                     probe = { kind = 'command', command = ['test', '!', '-e', 'storage/broken'] }";
@@ -52,7 +52,7 @@ async fn start(mut fixture: TestFleet, keys: &str) -> Result<TestFleet> {
 async fn push(fixture: &TestFleet, name: &str, keys: &str) -> Result<()> {
     let root = fixture.dir().join(name);
     fs::create_dir(&root)?;
-    fs::write(root.join("notes.py"), include_str!("moves/notes.py"))?;
+    fs::write(root.join("notebook.py"), include_str!("moves/notebook.py"))?;
     let manifest =
         format!("# {name}\nversion = 1\n[service.web]\npersistent = ['storage']\n{keys}");
     fs::write(root.join("deployinator.toml"), manifest)?;

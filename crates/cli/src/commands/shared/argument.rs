@@ -43,7 +43,7 @@ impl Context {
         for name in arguments {
             match self.application(Some(name)).await {
                 Some(status) if status.services.iter().any(&applies) => {
-                    services.extend(names(&status, &applies))
+                    services.extend(names(&status, &applies));
                 }
                 Some(status) => services.extend(names(&status, |_| true)),
                 None => services.push(name.clone()),

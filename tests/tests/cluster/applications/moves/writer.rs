@@ -1,4 +1,4 @@
-//! A client of `notes.py` that remembers which of its notes were confirmed.
+//! A client of `notebook.py` that remembers which of its notes were confirmed.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
