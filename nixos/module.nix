@@ -1,4 +1,4 @@
-# The agent of Deployinator on a NixOS host, by the systemd units of packaging/systemd. The page is docs/reference/nixos.md.
+# The agent of Deployinator on a NixOS host, by the systemd units of packaging/systemd. The page is docs/guide/nix.md.
 {
   config,
   lib,

@@ -367,7 +367,7 @@ fn vm_test_signs_its_system_pushes() -> Result<()> {
 #[test]
 fn documented_examples_evaluate() -> Result<()> {
     let fixture = NixosFixture::new()?;
-    let page = fs::read_to_string(Path::new(ROOT).join("docs/reference/nixos.md"))?;
+    let page = fs::read_to_string(Path::new(ROOT).join("docs/guide/nix.md"))?;
     let example = |needle: &str| {
         let mut blocks = page.split("```nix\n").skip(1).filter_map(|rest| rest.split("```").next());
         blocks
