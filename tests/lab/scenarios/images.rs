@@ -65,9 +65,10 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
         )?;
         wait_for_title("Better shop").await?;
         Database::query("SELECT note FROM orders")?;
-        assert_contains(&run_section("Push a bad image", 1).await?, &["KeyError: 'PROT'"])?;
+        user.run_script("sed -i s/PORT/PROT/ shop.py", 0).await?;
+        assert_contains(&run_section("Deploy", 1).await?, &["KeyError: 'PROT'"])?;
         wait_for_title("Better shop").await?;
-        run_section("Roll back", 0).await?;
+        user.run_script("deployinator rollback --wait", 0).await?;
         wait_for_title("Shop").await?;
         load.assert_no_failures("an update, a bad image and a rollback", 0)?;
         drop(load);
@@ -90,6 +91,7 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
 fn write_project(user: &Workstation) -> Result<()> {
     let project = user.home.join("shop");
     fs::create_dir(&project)?;
+    fs::write(project.join("shop.py"), include_str!("../../../docs/examples/shop.py"))?;
     for text in code_blocks(PAGE, "The project") {
         let name = text
             .lines()

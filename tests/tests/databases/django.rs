@@ -12,6 +12,16 @@ use crate::{
 };
 
 const PAGE: Page = Page(include_str!("../../../docs/examples/django.md"));
+/// Stands in for the page's `setup`, which needs the lab. It also turns backups on.
+const SERVICES: &str = r#"
+[service.web]
+user = "app"
+before_migrate = ["/usr/local/bin/backup-db"]
+
+[service.worker]
+user = "app"
+"#;
+const ROLLBACK: &str = "deployinator rollback --wait";
 
 /// Waits until `web` shows a note from a worker of the current release. Returns whether the note
 /// has a `colour` field.
@@ -25,11 +35,22 @@ async fn serves_colour(site: &Site) -> Result<bool> {
 async fn web_and_worker_go_from_build_to_rollback() -> Result<()> {
     let mut site = Site::new(TestFleet::headless(1, "")?).await?;
     site.use_services(
-        PAGE,
+        SERVICES,
         if rustix::process::geteuid().is_root() { "user = 'nobody'" } else { "" },
     )?;
     site.start().await?;
-    site.run_section(PAGE, "The project", 0).await?;
+    let login = site.postgres.require_password("correct horse").await?;
+    site.write("/prod.env", &format!("{login}SECRET_KEY=only-for-tests\n"))?;
+    site.copy_example("django").await?;
+    for heading in ["Create the manifest", "Add the worker", "Set the secrets"] {
+        site.run_section(PAGE, heading, 0).await?;
+    }
+    // There is no Caddy here, so socket activation keeps requests waiting during an update.
+    let manifest = PAGE
+        .file("deployinator.toml")?
+        .replace("port = 8080", &format!("port = {SERVICE_PORT}\nsocket = 'held'"))
+        .replace("15s", "1s");
+    site.write("deployinator.toml", &manifest)?;
     // Accept the host names and the upload path that the test's clients use.
     site.run(r#"echo 'ALLOWED_HOSTS += ["demo", "web"]' >> notes/settings.py"#, 0).await?;
     site.run(r#"echo 'urlpatterns += [path("upload", latest)]' >> notes/urls.py"#, 0).await?;
@@ -44,13 +65,14 @@ async fn web_and_worker_go_from_build_to_rollback() -> Result<()> {
 
     let load = load(SocketAddr::new(site.ip(), SERVICE_PORT));
     site.run_section(PAGE, "Remove a field", 0).await?;
-    for (heading, has_colour) in [("Deploy", false), ("Roll back", true), ("Deploy", false)] {
-        site.run_section(PAGE, heading, 0).await?;
-        assert_eq!(serves_colour(&site).await?, has_colour, "{heading}");
+    let deploy = PAGE.section("Deploy")?[0].text;
+    for (command, has_colour) in [(deploy, false), (ROLLBACK, true), (deploy, false)] {
+        site.run(command, 0).await?;
+        assert_eq!(serves_colour(&site).await?, has_colour, "{command}");
     }
     site.run_section(PAGE, "Drop the column", 0).await?;
     assert_eq!(site.postgres.columns("notes_note").await?, ["id", "text"]);
-    site.backup_in(&site.run_section(PAGE, "Roll back", 5).await?)?;
+    site.backup_in(&site.run(ROLLBACK, 5).await?)?;
     assert_eq!(site.path(BACKUPS).read_dir()?.count(), 3, "two migrations and one contract");
     assert_no_failures(load).await.map(drop)
 }

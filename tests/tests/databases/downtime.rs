@@ -36,7 +36,8 @@ impl Host {
         let address = SocketAddr::new(site.ip(), CADDY_PORT);
         // Drop the example's `user` setting, because that account may be unable to read the Python
         // virtual environment.
-        site.use_services(PAGE, &format!("environment.DEMO_BIND = '{ip}'"))?;
+        let services = PAGE.file("/etc/deployinator/services.toml")?;
+        site.use_services(services, &format!("environment.DEMO_BIND = '{ip}'"))?;
         site.record_steps().await?;
         site.start().await?;
 

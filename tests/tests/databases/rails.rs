@@ -16,6 +16,15 @@ use crate::{
 };
 
 const PAGE: Page = Page(include_str!("../../../docs/examples/rails.md"));
+/// Stands in for the page's `setup`, which needs the lab. HAProxy takes Caddy's place.
+const SERVICES: &str = r#"
+[service.web]
+user = "app"
+balancer = { kind = "check", port = 8079, interval = "1s", fall = 2, rise = 2 }
+
+[service.worker]
+user = "app"
+"#;
 const PROXY_PORT: u16 = 8000;
 
 /// Starts HAProxy with the lines that `deployinatord check` prints on each host.
@@ -53,16 +62,17 @@ async fn wait_for_note(site: &Site, program: &str) -> Result<()> {
 async fn rails_example_fails_no_request() -> Result<()> {
     let mut site = Site::new(TestFleet::headless(2, "")?).await?;
     site.use_services(
-        PAGE,
+        SERVICES,
         if rustix::process::geteuid().is_root() { "user = 'nobody'" } else { "" },
     )?;
     let mut haproxy = start_haproxy(&site).await?;
     site.start().await?;
     let login = site.postgres.require_password("correct horse").await?;
-    site.write("/prod.env", &format!("{login}SECRET_KEY=only-for-tests\n"))?;
-    for heading in ["The project", "Define the services", "Set the secrets"] {
-        site.run_section(PAGE, heading, 0).await?;
-    }
+    site.write("/prod.env", &format!("{login}SECRET_KEY_BASE=only-for-tests\n"))?;
+    site.copy_example("rails").await?;
+    site.run_section(PAGE, "Create the manifest", 0).await?;
+    site.run("sed -i s/15s/5s/ deployinator.toml", 0).await?;
+    site.run_section(PAGE, "Set the secrets", 0).await?;
     // These hosts share a machine, so each listens only on its own address.
     let address = |agent: &demo::fleet::Agent| -> (String, IpAddr) {
         (agent.host.clone(), agent.address.ip())
@@ -84,25 +94,30 @@ async fn rails_example_fails_no_request() -> Result<()> {
     site.run("sed -i '/^class /a skip_forgery_protection' app/controllers/notes_controller.rb", 0)
         .await?;
     site.run_section(PAGE, "Deploy", 0).await?;
-    wait_for_note(&site, "worker").await?;
+    wait_for_note(&site, "jobs").await?;
     let log = site.fixture.fleet.agents[0].state.join("current/web/log/production.log");
-    assert!(fs::read_to_string(log)?.contains("/healthz"));
-    let output = site.run_section(PAGE, "Try the nightly job", 0).await?;
+    assert!(fs::read_to_string(log)?.contains("/up"));
+    let output = site.run_section(PAGE, "Add a nightly job", 0).await?;
     assert!(output.contains(" old notes"), "{output}");
 
     let load = load(SocketAddr::new(site.ip(), PROXY_PORT));
-    let output = site.run_section(PAGE, "Rename the worker and move the probe", 0).await?;
-    assert!(output.contains(r#"command = ["bin/jobs"] (was ["bin/worker"])"#), "{output}");
-    wait_for_note(&site, "jobs").await?;
-    site.run_section(PAGE, "Roll back", 0).await?;
+    let rename_worker_and_probe = r#"
+        mv bin/jobs bin/worker
+        sed -i 's|bin/jobs|bin/worker|; s|"/up"|"/healthz"|' deployinator.toml config/routes.rb
+        deployinator push . --dry-run
+        deployinator push . --wait"#;
+    let output = site.run(rename_worker_and_probe, 0).await?;
+    assert!(output.contains(r#"command = ["bin/worker"] (was ["bin/jobs"])"#), "{output}");
     wait_for_note(&site, "worker").await?;
+    site.run("deployinator rollback --wait", 0).await?;
+    wait_for_note(&site, "jobs").await?;
     site.run(
         "printf 'soak = \"300ms\"\\ndeadlines.healthy = \"20s\"' | deployinator policy set - web",
         0,
     )
     .await?;
     let pids = site.fixture.pids().await?;
-    site.run_section(PAGE, "Try a wrong password", 1).await?;
+    site.run("echo not-the-password | deployinator secrets set PGPASSWORD --wait", 1).await?;
     assert_eq!(
         site.fixture.pids().await?.iter().filter(|(host, pid)| pids[*host] != **pid).count(),
         1

@@ -72,10 +72,15 @@ impl Site {
         Ok(fs::set_permissions(file, Permissions::from_mode(mode))?)
     }
 
-    /// Replaces the fixture's service configuration with the `services.toml` in `page`. Each `user
-    /// = "app"` line there is replaced with the text `user`.
-    pub(crate) fn use_services(&self, page: Page, user: &str) -> Result<()> {
-        let services = page.file("/etc/deployinator/services.toml")?;
+    /// Copies a folder of docs/examples into the project.
+    pub(crate) async fn copy_example(&self, name: &str) -> Result<()> {
+        let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/examples");
+        self.run(&format!("cp -R '{examples}/{name}/.' ."), 0).await.map(drop)
+    }
+
+    /// Replaces the fixture's service configuration with `services`. Each `user = "app"` line there
+    /// is replaced with the text `user`.
+    pub(crate) fn use_services(&self, services: &str, user: &str) -> Result<()> {
         let services = services.replace("user = \"app\"", &format!("{user}\nsources = ['upload']"));
         for agent in &self.fixture.fleet.agents {
             let mut config = fs::read_to_string(&agent.config)?;

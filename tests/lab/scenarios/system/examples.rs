@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use tests::code_block;
+use tests::{code_block, code_blocks};
 
 use super::{default_configuration, failures::FIREWALL, without_network};
 use crate::{
@@ -70,7 +70,7 @@ async fn single_server_reverts_a_system_without_network() -> Result<()> {
         let kernel = edit_flake(fleet, "kernel", &fleet.system().kernel("2"))?;
         fleet.user.shell(release, 0).await?;
         fleet.assert_running(&kernel).await?;
-        fleet.user.shell(code_block(REMOTE_SERVER, "Roll back")?, 0).await?;
+        fleet.user.shell(code_blocks(REMOTE_SERVER, "Release")[1], 0).await?;
         ensure!(fleet.boot_counts() == [3]);
         fleet.assert_running(&good).await
     })

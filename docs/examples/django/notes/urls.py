@@ -1,0 +1,15 @@
+from django.http import HttpRequest, JsonResponse
+from django.urls import path
+from notes.models import Note
+
+
+def latest(request: HttpRequest) -> JsonResponse:
+    return JsonResponse({"note": Note.objects.values().last()})
+
+
+def health(request: HttpRequest) -> JsonResponse:
+    Note.objects.first()
+    return JsonResponse({})
+
+
+urlpatterns = [path("", latest), path("healthz", health)]

@@ -1,0 +1,3 @@
+production:
+  adapter: postgresql
+  database: <%= ENV["PGDATABASE"] %>
