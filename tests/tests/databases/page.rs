@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 
-pub(crate) const GUIDE: Page = Page(include_str!("../../../docs/reference/databases.md"));
+pub(crate) const GUIDE: Page = Page(include_str!("../../../docs/guide/migrations.md"));
 
 #[derive(Clone, Copy)]
 pub(crate) struct Page(pub(crate) &'static str);

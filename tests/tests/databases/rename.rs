@@ -1,5 +1,5 @@
 //! Runs the rename of docs/examples/rename-a-column.md, and the restore of
-//! docs/reference/databases.md.
+//! docs/guide/migrations.md.
 
 use anyhow::Result;
 
