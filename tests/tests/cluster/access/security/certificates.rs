@@ -13,7 +13,7 @@ fn tls_environment(folder: &Path) -> [(String, String); 1] {
     [("DEPLOYINATOR_TLS".into(), folder.display().to_string())]
 }
 
-/// The steps are those of docs/reference/certificates.md.
+/// The steps are those of docs/guide/access.md.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn expiry_warns_and_ca_replacement_keeps_access() -> Result<()> {
