@@ -14,7 +14,7 @@ use crate::{
     traffic::Traffic,
 };
 
-const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/upgrade.md");
+const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/upgrade.md");
 /// The prefixes of the guide's commands for a tarball upgrade.
 const STEPS: [&str; 2] = ["tar -xzf deployinator-", "systemctl daemon-reload && systemctl restart"];
 const AGENT: &str = "deployinatord";
