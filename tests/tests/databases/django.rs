@@ -52,8 +52,8 @@ async fn web_and_worker_go_from_build_to_rollback() -> Result<()> {
         .replace("15s", "1s");
     site.write("deployinator.toml", &manifest)?;
     // Accept the host names and the upload path that the test's clients use.
-    site.run(r#"echo 'ALLOWED_HOSTS += ["demo", "web"]' >> notes/settings.py"#, 0).await?;
-    site.run(r#"echo 'urlpatterns += [path("upload", latest)]' >> notes/urls.py"#, 0).await?;
+    site.run(r#"echo 'ALLOWED_HOSTS += ["demo", "web"]' >> diary/settings.py"#, 0).await?;
+    site.run(r#"echo 'urlpatterns += [path("upload", latest)]' >> diary/urls.py"#, 0).await?;
     site.run_section(PAGE, "Build", 0).await?;
     // The project does not use these 3,000 files, and a debug build is slow to upload them.
     site.run("rm -r vendor/django/contrib", 0).await?;
@@ -71,7 +71,7 @@ async fn web_and_worker_go_from_build_to_rollback() -> Result<()> {
         assert_eq!(serves_colour(&site).await?, has_colour, "{command}");
     }
     site.run_section(PAGE, "Drop the column", 0).await?;
-    assert_eq!(site.postgres.columns("notes_note").await?, ["id", "text"]);
+    assert_eq!(site.postgres.columns("diary_note").await?, ["id", "text"]);
     site.backup_in(&site.run(ROLLBACK, 5).await?)?;
     assert_eq!(site.path(BACKUPS).read_dir()?.count(), 3, "two migrations and one contract");
     assert_no_failures(load).await.map(drop)

@@ -1,7 +1,7 @@
 import os
 import signal
 from django.core.management.base import BaseCommand
-from notes.models import Note
+from diary.models import Note
 
 
 class Command(BaseCommand):  # type: ignore[misc]

@@ -1,6 +1,6 @@
 from django.http import HttpRequest, JsonResponse
 from django.urls import path
-from notes.models import Note
+from diary.models import Note
 
 
 def latest(request: HttpRequest) -> JsonResponse:

@@ -2,8 +2,8 @@ import os
 
 SECRET_KEY = os.environ.get("SECRET_KEY")
 ALLOWED_HOSTS = ["app.example.com"]
-INSTALLED_APPS = ["notes"]
-ROOT_URLCONF = "notes.urls"
+INSTALLED_APPS = ["diary"]
+ROOT_URLCONF = "diary.urls"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = {
     "default": {
