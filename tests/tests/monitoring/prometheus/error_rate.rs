@@ -15,7 +15,7 @@ use tokio::{process::Command, time::timeout};
 use super::server::Prometheus;
 
 const GATES: &str = include_str!("../../../../docs/examples/gates-and-alarms.md");
-const ALARMS: &str = include_str!("../../../../docs/reference/alarms.md");
+const ALARMS: &str = include_str!("../../../../docs/guide/gates.md");
 
 /// Rewrites an example's addresses and durations, and keeps its time window always open, because
 /// forwarded calls need the real clock. The cluster tests cover the unchanged window.

@@ -6,7 +6,7 @@ use tests::{AgentCommand, TestFleet, enable_metrics, push_with_policy, wait_for_
 
 use super::server::Prometheus;
 
-const GUIDE: &str = include_str!("../../../../docs/reference/alarms.md");
+const GUIDE: &str = include_str!("../../../../docs/guide/gates.md");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_query_results_are_unknown_with_reasons() -> Result<()> {
