@@ -1,4 +1,4 @@
-//! Runs docs/guide/applications.md while the first application is under load.
+//! Runs the steps of docs/guide/manifest.md while the first application is under load.
 
 use std::fs;
 
@@ -12,7 +12,7 @@ use crate::{
     workstation::{Workstation, run_scenario},
 };
 
-const PAGE: &str = include_str!("../../../../docs/guide/applications.md");
+const PAGE: &str = include_str!("../../../../docs/guide/manifest.md");
 const BLOG: &str = "https://blog.example.com/";
 /// Debian's `redis-server` is a link to `redis-check-rdb`.
 const BUILD_REDIS: &str = r"
