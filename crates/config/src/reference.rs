@@ -39,7 +39,7 @@ earlier ones key by key: tables are merged, and lists are replaced. Unknown keys
 with a unit: `\"500ms\"`, `\"5s\"`, `\"1m 30s\"`. In a path, a leading `~` is the home directory of the user who runs the agent.
 
 `deployinatord check` reports all problems, each with its file and key. To apply an edit, see
-[Change the configuration](reference/services.md#change-the-configuration).
+[Change the configuration](guide/services.md#change-the-configuration).
 
 ";
 
@@ -70,7 +70,7 @@ pub fn reference() -> String {
     page.push_str("## An example\n\n```toml\n");
     page.push_str(EXAMPLE);
     page.push_str(
-        "```\n\n# Policy\n\nA [policy](reference/policy.md) is stored in the cluster, not in the hosts' files. \
+        "```\n\n# Policy\n\nA [policy](guide/rollouts.md#change-the-policy) is stored in the cluster, not in the hosts' files. \
          Set it with `push --policy FILE` or `policy set`.\nA duration must be `\"0s\"` or at least `\"1ms\"`.\n\n",
     );
     add(&mut page, "## The keys", &policy());
@@ -211,25 +211,25 @@ fn services() -> Vec<Key> {
             "service.NAME.port",
             "1 to 65535",
             "none",
-            "Port of the service, or of its first instance. Passed as `PORT`. Omit it for a worker, or if [the release](reference/manifest.md) sets it.",
+            "Port of the service, or of its first instance. Passed as `PORT`. Omit it for a worker, or if [the release](guide/manifest.md) sets it.",
         ),
         key(
             "service.NAME.beside",
             "1 to 65535",
             "none",
-            "A second port, for [blue-green updates](reference/blue-green.md): the new release starts while the old one serves. Needs a balancer.",
+            "A second port, for [blue-green updates](guide/blue-green.md): the new release starts while the old one serves. Needs a balancer.",
         ),
         key(
             "service.NAME.beside_fallback",
             "boolean",
             code(false),
-            "If the service cannot run twice, and has other hosts, [stop the old release first](reference/blue-green.md#fall-back-to-stopping-first) instead of halting.",
+            "If the service cannot run twice, and has other hosts, [stop the old release first](guide/blue-green.md#fall-back-to-stopping-first) instead of halting.",
         ),
         key(
             "service.NAME.first_policy",
             "absolute path",
             "none",
-            "A [policy file](reference/policy.md#a-first-policy) that applies only if the service has no policy and no release yet.",
+            "A [policy file](guide/rollouts.md#a-first-policy) that applies only if the service has no policy and no release yet.",
         ),
         key(
             "service.NAME.instances",
@@ -242,7 +242,7 @@ fn services() -> Vec<Key> {
             "service.NAME.instances_at_once",
             "1 to 64",
             "all",
-            "How many instances [are restarted at a time](reference/services.md#one-instance-at-a-time). Cannot be \
+            "How many instances [are restarted at a time](guide/services.md#one-instance-at-a-time). Cannot be \
              combined with `beside`.",
         ),
         key(

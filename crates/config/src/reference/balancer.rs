@@ -8,7 +8,7 @@ pub(super) fn keys() -> Vec<Key> {
         "service.NAME.balancer.kind",
         "`\"check\"`, `\"program\"` or `\"aws\"`",
         "required in `balancer`",
-        "How the agent [drains and admits](reference/load-balancers.md) the service. `check`: by answering the balancer's health \
+        "How the agent [drains and admits](guide/load-balancers.md) the service. `check`: by answering the balancer's health \
          checks. `program`: by running `balancer.command`. `aws`: through Elastic Load Balancing.",
     );
     std::iter::once(kind).chain(check()).chain(others()).collect()

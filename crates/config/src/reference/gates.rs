@@ -11,7 +11,7 @@ pub(super) fn host() -> Vec<Key> {
             "alarms.allow",
             "list of URLs",
             "`[]`",
-            "A policy's [alarms](reference/alarms.md) may request these URLs and the paths below them. The leader reads \
+            "A policy's [alarms](guide/gates.md#alarms) may request these URLs and the paths below them. The leader reads \
              alarms, so configure all hosts alike. A reload applies all `alarms` keys.",
         ),
         key(
@@ -61,7 +61,7 @@ pub(super) fn gate() -> Vec<Key> {
             "gate[].name",
             "name",
             REQUIRED,
-            "Name of a [gate](reference/gates.md), unique among gates and alarms.",
+            "Name of a [gate](guide/gates.md), unique among gates and alarms.",
         ),
         key(
             "gate[].at",
@@ -123,7 +123,7 @@ pub(super) fn alarm() -> Vec<Key> {
             "alarm[].name",
             "name",
             REQUIRED,
-            "Name of an [alarm](reference/alarms.md). It needs one of `prometheus`, `cloudwatch`, `url` and `program`.",
+            "Name of an [alarm](guide/gates.md#alarms). It needs one of `prometheus`, `cloudwatch`, `url` and `program`.",
         ),
         key(
             "alarm[].prometheus",

@@ -15,7 +15,7 @@ pub(super) fn keys() -> Vec<Key> {
             "notify.NAME.url_file",
             "absolute path",
             REQUIRED,
-            "File that contains the URL of a receiver of [notifications](reference/notifications.md). The leader sends \
+            "File that contains the URL of a receiver of [notifications](guide/alerting.md). The leader sends \
              them, so configure all hosts alike. A reload applies all `notify` keys at once.",
         ),
         key(

@@ -36,7 +36,7 @@ pub(super) fn policy() -> Vec<Key> {
             "after_canary",
             "`\"rolling\"` or `\"together\"`",
             quoted("rolling"),
-            "With `\"together\"`, hosts that stay in service [change at once](reference/speed.md#change-hosts-together) after the canary, and in rollbacks.",
+            "With `\"together\"`, hosts that stay in service [change at once](guide/rollouts.md#change-hosts-together) after the canary, and in rollbacks.",
         ),
         key(
             "soak",
@@ -54,7 +54,7 @@ pub(super) fn policy() -> Vec<Key> {
             "probation",
             "0s to 1day",
             time(POLICY.probation),
-            "How long after a push the fleet [rolls it back by itself](reference/probation.md), if it keeps crashing or hangs.",
+            "How long after a push the fleet [rolls it back by itself](guide/rollback.md#probation), if it keeps crashing or hangs.",
         ),
         key(
             "failure_tolerance",
@@ -107,7 +107,7 @@ fn policy_waits() -> Vec<Key> {
             "beside",
             "boolean",
             code(POLICY.beside),
-            "With `false`, the old release stops first, even on hosts with a [second port](reference/blue-green.md).",
+            "With `false`, the old release stops first, even on hosts with a [second port](guide/blue-green.md).",
         ),
         key(
             "migrate.per",
@@ -165,7 +165,7 @@ fn database() -> [Key; 3] {
             "contract_after",
             "0s to 90days, or `\"manual\"`",
             contract_after,
-            "Time from the end of a rollout to its [`bin/contract`](reference/databases.md).",
+            "Time from the end of a rollout to its [`bin/contract`](guide/migrations.md).",
         ),
         key(
             "schema_of",

@@ -23,25 +23,25 @@ pub(super) fn keys() -> Vec<Key> {
             "boolean",
             "`true`",
             "Whether `user` may reach the EC2 metadata service, and so the instance's credentials. `false` [adds a \
-             firewall rule](reference/access.md#unsafe-defaults), and needs `nft`.",
+             firewall rule](guide/access.md#unsafe-defaults), and needs `nft`.",
         ),
         key(
             "service.NAME.readable_by",
             "list of service names",
             "none",
-            "Services of [other applications](reference/services.md#several-applications) that may read this one's files.",
+            "Services of [other applications](guide/services.md#several-applications) that may read this one's files.",
         ),
         key(
             "service.NAME.sources",
             "list of directories, URLs and `\"upload\"`",
             "any",
-            "[Allowed locations](reference/access.md#sources-of-releases) of the service's releases.",
+            "[Allowed locations](guide/access.md#sources-of-releases) of the service's releases.",
         ),
         key(
             "service.NAME.mounts",
             "list of `\"SOURCE[:TARGET][:rw]\"`",
             "none",
-            "The host's files and folders that a [container image](reference/images.md#files-of-the-host) can see.",
+            "The host's files and folders that a [container image](guide/images.md#files-of-the-host) can see.",
         ),
         key("service.NAME.working_directory", "absolute path", "the release", "Working directory."),
         key(
@@ -61,7 +61,7 @@ pub(super) fn keys() -> Vec<Key> {
             "service.NAME.socket",
             "`\"own\"` or `\"held\"`",
             quoted("own"),
-            "With `held`, the supervisor [listens for the service](reference/socket-activation.md) on `address` and `port`, so \
+            "With `held`, the supervisor [listens for the service](guide/services.md#socket-activation) on `address` and `port`, so \
              clients wait during a restart. `bin/serve` gets the socket as with systemd socket activation.",
         ),
         key(
@@ -90,7 +90,7 @@ fn commands() -> Vec<Key> {
             "service.NAME.command",
             "list of strings",
             "`[\"bin/serve\"]`",
-            "[Program to start](reference/services.md#another-program), relative to the release's root, and its arguments.",
+            "[Program to start](guide/services.md#another-program), relative to the release's root, and its arguments.",
         ),
         key(
             "service.NAME.before_migrate",
@@ -102,13 +102,13 @@ fn commands() -> Vec<Key> {
             "service.NAME.run",
             "boolean",
             "`true`; `false` with `signatures`",
-            "Whether operators may [run commands](reference/run.md) as this service.",
+            "Whether operators may [run commands](guide/operating.md#open-a-console) as this service.",
         ),
         key(
             "service.NAME.jobs",
             "boolean",
             "`true`",
-            "Whether this host runs the service's [scheduled jobs](reference/jobs.md#hosts).",
+            "Whether this host runs the service's [scheduled jobs](guide/jobs.md#hosts).",
         ),
     ]
 }

@@ -9,7 +9,7 @@ pub(super) fn keys() -> Vec<Key> {
             "system.kind",
             "`\"nixos\"` or `\"script\"`",
             "required in `[system]`",
-            "The kind of [system releases](reference/system.md) that this host takes. The agent must run as root, under systemd. With `\"nixos\"`, the Nix keys of `store` apply to it.",
+            "The kind of [system releases](guide/system.md) that this host takes. The agent must run as root, under systemd. With `\"nixos\"`, the Nix keys of `store` apply to it.",
         ),
         key(
             "system.name",
