@@ -7,7 +7,7 @@ pub const RENEW_HOST_HINT: &str = "renew it with `deployinator ca renew` in a fl
 
 /// The suggested next step for a CA that expires.
 pub const REPLACE_CA_HINT: &str = "replace it with `deployinator ca replace` in a fleet from setup, or else as the \
-     manual's page on certificates describes";
+     manual's page on access describes";
 
 const EXPIRED_HINT: &str = "in a fleet from setup, an admin renews all certificates: `deployinator ca renew`. In \
      other fleets: `deployinator ca host HOST` or `deployinator ca person NAME`";

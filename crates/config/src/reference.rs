@@ -280,7 +280,7 @@ fn services() -> Vec<Key> {
             "service.NAME.log_limit_bytes",
             "65536 to 17179869184",
             code(DEFAULTS.log_limit_bytes),
-            "Amount of output kept per attempt.",
+            "Most output kept per attempt. A larger file is cut to half of this.",
         ),
     ];
     keys.extend(programs::keys());

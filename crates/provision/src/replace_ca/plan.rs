@@ -211,7 +211,7 @@ fn edit(host: Host, admin: &HostId) -> Result<Edit, Failure> {
     if after.value(&["transport", "tls"]) != Some(TLS_DIR.into())
         || after.value(&["transport", "ca"]).is_some()
     {
-        let next = "replace the CA by hand, as the manual's page on certificates describes";
+        let next = "replace the CA by hand, as the manual's page on access describes";
         return Err(host.refusal("its transport.tls or transport.ca is not from setup", next));
     }
     let is_admin = |settings: &Settings| {

@@ -1,7 +1,7 @@
 //! Examples for `--help`, the man pages and the command reference.
 
 /// One example a line. They are looked up by the command name at their start.
-const EXAMPLES: &str = r#"setup root@h1 root@h2 root@h3 --service web --port 8080 --probe /healthz
+const EXAMPLES: &str = r#"setup root@h1 root@h2 root@h3
 setup root@h4 --only --service worker
 setup --service web --domain shop.example.com --install
 init

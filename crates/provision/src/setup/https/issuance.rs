@@ -47,9 +47,7 @@ impl Issuance<'_> {
         }
         if let Some(issuer) = report.get("issuer") {
             let expiry = report.get("expiry").unwrap_or_default();
-            return Ok(format!(
-                "{domain} has a certificate from {issuer}, until {expiry}; Caddy renews it"
-            ));
+            return Ok(format!("{domain} has a certificate from {issuer}, until {expiry}"));
         }
         let next = self.advice(site, domain, &report);
         Err(match logged_error(&report, "log") {
