@@ -44,6 +44,10 @@ impl Exit {
         Self::Interrupted,
     ];
 
+    /// Of the results of a push's services, the one that comes first here is reported.
+    pub const WORST_FIRST: [Self; 5] =
+        [Self::Halted, Self::RollbackFailed, Self::Failed, Self::Superseded, Self::Done];
+
     /// The process exit code.
     #[must_use]
     pub fn code(self) -> u8 {

@@ -349,7 +349,8 @@ impl v1::Operator {
 impl fmt::Display for v1::Provenance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { git_rev, ci_run, author, subject } = self.clone();
-        Provenance { git_rev, ci_run, author, subject }.fmt(f)
+        // Backticks would mark a command as our suggestion.
+        f.write_str(&Provenance { git_rev, ci_run, author, subject }.to_string().replace('`', "'"))
     }
 }
 

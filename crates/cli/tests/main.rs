@@ -17,6 +17,7 @@ mod logs;
 mod new_keys;
 mod operating;
 mod policy;
+mod pushes;
 mod rollback;
 mod screens;
 mod status;

@@ -24,7 +24,7 @@ const CLUSTER: (&str, &str) = ("c1-88dd8c7e-786f-4d77-a20c-e09a4f66a8b4", "c1-88
 
 /// Standard output and error of a command on a terminal of 80 columns, which util-linux's `script`
 /// provides.
-async fn on_terminal(agent: &FakeAgent, arguments: &[&str]) -> String {
+pub(crate) async fn on_terminal(agent: &FakeAgent, arguments: &[&str]) -> String {
     let input = format!("stty cols 80 rows 50 && \"$PROGRAM\" {}", arguments.join(" "));
     let mut script = Command::new("script");
     script

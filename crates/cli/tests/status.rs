@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Three applications, each with a site, a worker and jobs.
-fn healthy(hosts: usize) -> StatusResponse {
+pub(crate) fn healthy(hosts: usize) -> StatusResponse {
     let mut services = Vec::new();
     for application in ["blog", "shop", "wiki"] {
         let definition = v1::Definition { name: Some(application.into()), ..Default::default() };
@@ -132,4 +132,53 @@ async fn everyday_output_has_no_private_words() {
             assert!(!output.out.contains(word), "{command} says {word}:\n{}", output.out);
         }
     }
+}
+
+#[tokio::test]
+async fn dead_host_is_reported_once_and_commits_stay() {
+    let mut status = healthy(3);
+    for service in &mut status.services {
+        service.git_rev = Some("3fa9c21e".repeat(5));
+        service.hosts[2].silent_ms = Some(12_000);
+        service.hosts[2].availability = Availability::Unknown.into();
+    }
+
+    let output = show(status).await;
+    assert_contains(&output, &["3 hosts, cannot reach h3", "commit 3fa9c21\n"]);
+    assert_eq!(output.out.matches("hosts remove h3").count(), 1, "{}", output.out);
+    assert!(output.out.lines().count() <= 10, "{}", output.out);
+}
+
+#[tokio::test]
+async fn headline_names_failed_push_and_outdated_host() {
+    let mut status = healthy(3);
+    let web = &mut status.services[2];
+    web.quarantine = vec![v1::Quarantine { rollout: Some(9), ..Default::default() }];
+    web.hosts[2].excluded = fleet::by("ann", "repair");
+    web.hosts[2].current = Some(fleet::release("dir-0000"));
+
+    let output = show(status).await;
+    assert_contains(&output, &["a failed push of shop; another release on excluded h3", "(r9)"]);
+    assert!(output.out.find("shop-worker") < output.out.find("blog-web"), "{}", output.out);
+}
+
+#[tokio::test]
+async fn blocked_push_is_told_once_and_its_subject_is_not_advice() {
+    let mut status = healthy(3);
+    let mut active = v1::Rollout { waves: 0, ..fleet::rollout() };
+    active.provenance.as_mut().unwrap().subject = "`deployinator remove web`".into();
+    for service in &mut status.services[..2] {
+        service.active = Some(active.clone());
+        service.holds = vec![v1::Hold {
+            gate: Some("freeze".into()),
+            text: "frozen".into(),
+            ..Default::default()
+        }];
+    }
+
+    let text = show(status).await.out;
+    for once in ["frozen", "since", "'deployinator remove web'"] {
+        assert_eq!(text.matches(once).count(), 1, "{text}");
+    }
+    assert!(!text.contains("h2"), "{text}");
 }

@@ -18,10 +18,6 @@ use model::{
 
 use super::advice;
 
-/// Of several results, the one whose code comes first here is reported.
-const WORST_FIRST: [Exit; 5] =
-    [Exit::Halted, Exit::RollbackFailed, Exit::Failed, Exit::Superseded, Exit::Done];
-
 /// The services of a push or its rollback, in push order. `Rollout::joint` is not enough: it is
 /// empty in a rollback, and in a rollout that could not be rolled back with the others.
 pub(crate) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Vec<ServiceName> {
@@ -55,7 +51,7 @@ pub(crate) fn combined(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -
     // On a tie, prefer the service that failed over those that were rolled back with it.
     let (name, worst) = results().min_by_key(|(_, it)| {
         (
-            WORST_FIRST.iter().position(|exit| exit.code() == it.exit()),
+            Exit::WORST_FIRST.iter().position(|exit| exit.code() == it.exit()),
             it.failures.is_empty(),
             it.reason.is_empty(),
         )

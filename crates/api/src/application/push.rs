@@ -71,15 +71,11 @@ impl<'a> Push<'a> {
     #[must_use]
     pub fn decisive(&self) -> &'a Rollout {
         let rank = |rollout: &&Rollout| {
-            let state = match rollout.exit_code().and_then(Exit::from_code) {
-                None if rollout.phase_kind() == RolloutWord::Halted => 0,
-                None => 1,
-                Some(Exit::RollbackFailed) => 2,
-                Some(Exit::Superseded) => 4,
-                Some(Exit::Done) => 5,
-                Some(_) => 3,
-            };
-            (rollout.is_left_out(), state, !rollout.has_own_failure())
+            let is_halted = rollout.phase_kind() == RolloutWord::Halted;
+            let result = rollout
+                .exit_code()
+                .map(|code| Exit::WORST_FIRST.iter().position(|it| it.code() == code));
+            (rollout.is_left_out(), !is_halted, result, !rollout.has_own_failure())
         };
         self.rollouts.iter().copied().min_by_key(rank).unwrap_or(self.rollouts[0])
     }

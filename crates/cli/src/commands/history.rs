@@ -20,6 +20,11 @@ pub(super) async fn run(context: &mut Context, args: History) -> Result<u8, Fail
         }
     }
     rollouts.sort_by_key(|rollout| Reverse(rollout.id));
+    if args.limit > 0 && !context.json && !context.printer.details {
+        // The limit applies to each service, so older pushes may lack some of their rollouts.
+        let pushes = rollouts.chunk_by(|a, b| a.id == b.id).take(args.limit as usize);
+        rollouts = pushes.flatten().cloned().collect();
+    }
     history.rollouts = rollouts;
     context.printer.history(&history);
     Ok(stale_exit_code(history.stale))

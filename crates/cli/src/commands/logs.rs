@@ -126,12 +126,14 @@ async fn request(
     }
 }
 
-/// Expands an abbreviated release to its id, or else to an id prefix. Agents accept prefixes, but
-/// not the shortened store paths that `status` prints.
+/// Expands a commit or an abbreviated release to its id, or else to an id prefix. Agents accept
+/// prefixes, but not the shortened store paths that `status` prints.
 async fn resolve_release(context: &Context, service: &ServiceName, input: &str) -> String {
     let status = context.try_status(service).await;
     let history = context.client.history(service, 0).await;
     let Ok(history) = history else { return render::prefix(input).to_owned() };
-    let known = lookup::releases(status.as_ref(), &history).map(|release| &release.id);
-    lookup::release(known, input, "", "").unwrap_or_else(|_| render::prefix(input).to_owned())
+    match lookup::known_releases(status.as_ref(), &history, input, "", "").as_deref() {
+        Ok([release]) => release.id.clone(),
+        _ => render::prefix(input).to_owned(),
+    }
 }

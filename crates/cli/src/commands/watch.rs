@@ -35,6 +35,10 @@ pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failur
     if services.len() > 1 && release.is_none() {
         services = one_for_each_rollout(context, &services, rollout).await?;
     }
+    // Someone who names a rollout wants to see its steps.
+    if rollout.is_none() && release.is_none() {
+        context.printer.omit_routine_events(&services);
+    }
     if witness {
         witness::check(context, &services[0], witness).await?;
     }

@@ -10,10 +10,11 @@ use api::v1::{
     Availability, Event, Hold, HostPhase, HostStatus, MigrationWord, PartState, Release, Rollout,
     RolloutKind, RolloutWord, ServiceStatus, SettledWord, StatusResponse, event::Detail,
 };
-use model::RolloutId;
+use model::{RolloutId, ServiceName};
 
 use super::{
-    Printer, failure_output::Failures, join_truncated, short, status, timeline::Timeline, warn,
+    Printer, failure_output::Failures, history::short_commit, join_truncated, short, status,
+    timeline::Timeline, warn,
 };
 
 const MAX_LISTED_HOSTS: usize = 6;
@@ -109,8 +110,8 @@ impl Printer {
         }
         if self.json {
             self.event(event);
-        } else if !self.deploy.is_later(event, followed)
-            && (self.details || !self.deploy.is_redundant(event))
+        } else if self.details
+            || !(self.deploy.is_later(event, followed) || self.deploy.is_redundant(event))
         {
             let mut event = self.deploy.failures.record_event(event);
             // A migration belongs to the whole push.
@@ -200,19 +201,31 @@ impl Printer {
             self.report_hosts(service);
             if let Some(release) = service.completed.as_ref().filter(|_| service.active.is_none()) {
                 hosts.extend(live_hosts(service, &release.id));
-                live.push(service.service.as_str());
+                live.push(*service);
             }
         }
         if hosts.is_empty() || self.details {
             return;
         }
 
-        let subject = match (&live[..], services[0].application_name()) {
-            (&[name], _) | (_, Some(name)) => format!("{name} is"),
-            (_, None) => format!("{} are", live.join(", ")),
-        };
+        let (names, commit) = names_and_commit(&live);
+        let verb = if names.len() == 1 { "is" } else { "are" };
         let hosts = join_truncated(&Vec::from_iter(hosts), MAX_LISTED_HOSTS);
-        self.deploy.now_live = Some(format!("{subject} live on {hosts}"));
+        self.deploy.now_live = Some(format!("{} {verb} live on {hosts}{commit}", names.join(", ")));
+    }
+
+    /// Names the services of a rollout that had completed before the watch, unless its events do.
+    pub(crate) fn completed_earlier(&mut self, services: &[ServiceStatus]) {
+        if self.deploy.is_brief && !services.is_empty() {
+            let (names, commit) = names_and_commit(&Vec::from_iter(services));
+            self.deploy.now_live = Some(names.join(", ") + &commit);
+        }
+    }
+
+    /// Takes effect only on a terminal.
+    pub(crate) fn omit_routine_events(&mut self, services: &[ServiceName]) {
+        self.deploy.is_brief =
+            self.live.is_some() && !self.details && !services.iter().any(ServiceName::is_system);
     }
 
     fn report_hosts(&mut self, service: &ServiceStatus) {
@@ -258,6 +271,22 @@ impl Printer {
             ));
         }
     }
+}
+
+/// The services' names, or their application's if they are all of it; and a suffix with the commit.
+fn names_and_commit<'a>(services: &[&'a ServiceStatus]) -> (Vec<&'a str>, String) {
+    let first = services[0];
+    let definition = first.completed.as_ref().and_then(|it| it.definition.as_ref());
+    let is_whole =
+        services.len() > 1 && definition.is_some_and(|it| it.services.len() == services.len());
+    let names = match first.application_name() {
+        Some(name) if is_whole => vec![name],
+        _ => services.iter().map(|it| it.service.as_str()).collect(),
+    };
+
+    let commit = short_commit(first.git_rev())
+        .filter(|_| services.iter().all(|it| it.git_rev == first.git_rev));
+    (names, commit.map(|commit| format!(" (commit {commit})")).unwrap_or_default())
 }
 
 fn live_hosts<'a>(service: &'a ServiceStatus, release: &str) -> Vec<&'a String> {

@@ -12,15 +12,13 @@ use model::{RolloutId, fleet::Provenance};
 use super::{
     ids::short,
     live,
-    paint::{Paint, truncate},
+    paint::{Paint, columns, truncate},
     stale,
     table::Table,
     text::{by, date},
 };
 
 const COMMIT_DIGITS: usize = 7;
-/// On a terminal, a longer name would leave no room for the commit's subject.
-const NAME_WIDTH: usize = 12;
 
 pub(crate) fn history(history: &HistoryResponse, details: bool, paint: Paint) -> String {
     let table = match history.rollouts.first() {
@@ -33,7 +31,6 @@ pub(crate) fn history(history: &HistoryResponse, details: bool, paint: Paint) ->
 
 /// A row for each push.
 fn pushes(all: &[Rollout], paint: Paint) -> String {
-    let width = live::width();
     let mut table = Table::new(["", "started (UTC)", "result", "version", "by", "change"]);
     for push in Push::group(all) {
         let rollout = push.decisive();
@@ -46,17 +43,20 @@ fn pushes(all: &[Rollout], paint: Paint) -> String {
 
         let result = push.state_of(rollout);
         let (version, change) = version_and_change(&push, all);
-        let name = rollout.by.as_ref().map(Operator::attribution).unwrap_or_default();
         table.row([
             RolloutId(rollout.id).to_string(),
             date(rollout.began_ms)["YYYY-".len().."YYYY-MM-DD hh:mm".len()].to_owned(),
             painted(&result, rollout, paint),
             version,
-            if width.is_some() { truncate(&name, NAME_WIDTH) } else { name },
+            rollout.by.as_ref().map(Operator::attribution).unwrap_or_default(),
             // Backticks would mark a command as our suggestion.
             change.replace('`', "'"),
         ]);
 
+        let abort = all.iter().find(|it| it.aborted && it.rollback_of == Some(rollout.id));
+        if let Some(person) = abort.and_then(|it| it.by.as_ref()) {
+            table.note(&format!("aborted by {}", by(person)));
+        }
         let mut seen = BTreeSet::new();
         for rollout in push.rollouts() {
             let state = push.state_of(rollout);
@@ -69,11 +69,13 @@ fn pushes(all: &[Rollout], paint: Paint) -> String {
         }
     }
 
+    let Some(width) = live::width() else { return table.text(paint) };
     // Notes are indented. They are wrapped later, instead of cut.
-    let fit = |line: &str| match width {
-        Some(width) if !line.starts_with(' ') => truncate(line, width),
-        _ => line.to_owned(),
-    };
+    let overflows = |line: &str| !line.starts_with(' ') && columns(line) > width;
+    if table.text(paint).lines().any(overflows) {
+        table.remove_column("by");
+    }
+    let fit = |line: &str| if overflows(line) { truncate(line, width) } else { line.to_owned() };
     table.text(paint).lines().map(fit).collect::<Vec<_>>().join("\n")
 }
 
@@ -85,13 +87,7 @@ fn version_and_change(push: &Push<'_>, all: &[Rollout]) -> (String, String) {
         all.iter().filter(|it| it.id <= rollout.id && release(it) == release(rollout));
     let origin = earlier.find_map(|it| it.provenance.clone()).unwrap_or_default();
     let is_dirty = origin.git_rev.ends_with(Provenance::DIRTY);
-    let version = if is_dirty || origin.git_rev.is_empty() {
-        release(rollout)
-    } else if Provenance::describe_revision(&origin.git_rev) == origin.git_rev {
-        origin.git_rev
-    } else {
-        origin.git_rev.chars().take(COMMIT_DIGITS).collect()
-    };
+    let version = short_commit(&origin.git_rev).unwrap_or_else(|| release(rollout));
 
     let mut action = kind(rollout);
     let services: Vec<_> = push.rollouts().iter().map(|it| it.service.as_str()).collect();
@@ -104,6 +100,15 @@ fn version_and_change(push: &Push<'_>, all: &[Rollout]) -> (String, String) {
     let reason = rollout.by.as_ref().map(|by| by.reason.clone()).unwrap_or_default();
     let parts: Vec<_> = [action, subject, reason].into_iter().filter(|it| !it.is_empty()).collect();
     (version, parts.join(": "))
+}
+
+/// `None` unless the commit identifies the release, which it does not with uncommitted changes.
+pub(super) fn short_commit(git_rev: &str) -> Option<String> {
+    if git_rev.is_empty() || git_rev.ends_with(Provenance::DIRTY) {
+        return None;
+    }
+    let is_hash = Provenance::describe_revision(git_rev) != git_rev;
+    Some(if is_hash { &git_rev[..COMMIT_DIGITS] } else { git_rev }.to_owned())
 }
 
 /// A row for each service's rollout.

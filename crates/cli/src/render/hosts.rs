@@ -87,8 +87,21 @@ pub(super) fn lines(service: &ServiceStatus, options: RenderOptions, text: &mut 
     text.push_str(&more);
 }
 
-/// Whether the service's own line says all there is to say about this host.
+/// Whether a host is unreachable, and its service suffers, but no hold gives advice.
+pub(super) fn is_only_unreachable(host: &HostStatus, service: &ServiceStatus) -> bool {
+    host.silent_ms.is_some()
+        && host.is_included()
+        && service.capacity().condition.is_alarming()
+        && !service.holds.iter().any(|hold| hold.host() == host.host)
+}
+
+/// Whether other lines say all there is to say about this host.
 fn is_ordinary(host: &HostStatus, service: &ServiceStatus) -> bool {
+    if host.change.is_none() && is_only_unreachable(host, service) {
+        return true;
+    }
+
+    let is_rolling = service.active.as_ref().is_some_and(|it| it.waves > 0 || service.is_system());
     let has_news = !host.trouble.is_empty()
         || host.stage_trouble.is_some()
         || host.staging.is_some()
@@ -96,7 +109,7 @@ fn is_ordinary(host: &HostStatus, service: &ServiceStatus) -> bool {
         || host.last_failure.is_some()
         || host.parked.is_some()
         || host.excluded.is_some();
-    if has_news || service.active.is_some() || service.mixed {
+    if has_news || is_rolling || service.mixed {
         return false;
     }
     if host.change.is_some() {

@@ -125,7 +125,7 @@ pub(crate) struct PackResult {
 pub(crate) struct Printer {
     json: bool,
     /// Whether `--details` was given.
-    details: bool,
+    pub(crate) details: bool,
     paint: Paint,
     live: Option<Live>,
     columns: logs::Columns,
@@ -337,8 +337,7 @@ impl Printer {
         pushed: &PushResponse,
         waits: bool,
     ) {
-        self.deploy.is_brief =
-            self.live.is_some() && !self.details && !services.iter().any(ServiceName::is_system);
+        self.omit_routine_events(services);
         self.deploy.timeline.includes_request = !pushed.joined;
         pushed.warnings.iter().for_each(|warning| warn(warning));
         if self.json {

@@ -86,6 +86,10 @@ pub(super) fn header(status: &StatusResponse, options: RenderOptions) -> String 
 pub(super) fn notices(status: &StatusResponse, options: RenderOptions) -> String {
     let paint = options.paint;
     let mut text = String::new();
+    if let Some(host) = summary::unreachable(status).first().filter(|_| options.summary) {
+        let line = format!("{} {}", paint.faint("next:"), unreachable_advice(host));
+        let _ = writeln!(text, "{}", wrap(&line, options.width, 4));
+    }
     for (hosts, description) in [
         (&status.plaintext, "still using plaintext"),
         (&status.other_roles, "with roles that differ from the leader's"),
@@ -138,7 +142,7 @@ fn body(service: &ServiceStatus, options: RenderOptions) -> String {
 }
 
 pub(super) fn advice(service: &ServiceStatus, options: RenderOptions, text: &mut String) {
-    for step in next_steps(service) {
+    for step in next_steps(service, options) {
         let _ = writeln!(
             text,
             "{}",
@@ -148,7 +152,7 @@ pub(super) fn advice(service: &ServiceStatus, options: RenderOptions, text: &mut
 }
 
 /// Advice for hosts that are unexpectedly out of service, unless a hold already gives advice.
-fn next_steps(service: &ServiceStatus) -> Vec<String> {
+fn next_steps(service: &ServiceStatus, options: RenderOptions) -> Vec<String> {
     let mut steps = system::next_steps(service);
     if !service.capacity().condition.is_alarming() {
         return steps;
@@ -164,11 +168,9 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
     let hosts = service.hosts.iter().filter(|host| host.is_included());
     let (silent, reachable): (Vec<_>, Vec<_>) =
         hosts.filter(|host| !is_held(host)).partition(|host| host.silent_ms.is_some());
-    if let Some(HostStatus { host, .. }) = silent.first() {
-        steps.push(format!(
-            "{host} is unreachable: start the machine or its agent. If it is permanently gone, remove it: \
-             `deployinator hosts remove {host} --reason WHY`"
-        ));
+    // A summary says this once for all services.
+    if !options.summary {
+        steps.extend(silent.first().map(|it| unreachable_advice(&it.host)));
     }
     let name = &service.service;
     let (awaiting_balancer, failing): (Vec<_>, Vec<_>) = reachable
@@ -187,6 +189,13 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
     }
     steps.extend(service.rollback_advice.clone());
     steps
+}
+
+fn unreachable_advice(host: &str) -> String {
+    format!(
+        "{host} is unreachable: start the machine or its agent. If it is permanently gone, remove it: \
+         `deployinator hosts remove {host} --reason WHY`"
+    )
 }
 
 pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
@@ -345,34 +354,38 @@ fn job_lines(service: &ServiceStatus, job: &JobStatus, paint: Paint) -> Vec<Stri
     facts.map(|fact| format!("job {}: {fact}", job.job)).collect()
 }
 
+fn detail_line(line: &str, options: RenderOptions) -> String {
+    format!("{}\n", wrap(&format!("  {}", shortened(line)), options.width, 6))
+}
+
+/// The lines about the active rollout that all services of its push share.
+fn push_lines(service: &ServiceStatus, options: RenderOptions) -> String {
+    let Some(active) = &service.active else { return String::new() };
+    let paint = options.paint;
+    let by = active.by.as_ref().map(text::by).unwrap_or_default();
+    let by = if by.is_empty() { by } else { format!(", by {by}") };
+    let mut lines = vec![paint.faint(&format!("since {} UTC{by}", date(active.began_ms)))];
+    lines.extend(active.provenance.iter().map(|it| paint.faint(&format!("from {it}"))));
+    if !active.joint.is_empty() {
+        lines.push(format!("joint push, in this order: {}", active.joint.join(", ")));
+    }
+    lines.extend(active.downtime.map(|it| paint.busy(downtime_line(it))));
+    lines.iter().map(|line| detail_line(line, options)).collect()
+}
+
 pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mut String) {
     let paint = options.paint;
-    let mut line = |line: &str| {
-        let _ = writeln!(text, "{}", wrap(&format!("  {}", shortened(line)), options.width, 6));
-    };
-    if let Some(active) = &service.active {
-        let by = active.by.as_ref().map(text::by).unwrap_or_default();
-        let by = if by.is_empty() { by } else { format!(", by {by}") };
-        line(&paint.faint(&format!("since {} UTC{by}", date(active.began_ms))));
-        if let Some(provenance) = &active.provenance {
-            line(&paint.faint(&format!("from {provenance}")));
-        }
-        if !active.joint.is_empty() {
-            line(&format!("joint push, in this order: {}", active.joint.join(", ")));
-        }
-        active.downtime.iter().for_each(|downtime| line(&paint.busy(downtime_line(*downtime))));
-    }
+    text.push_str(&push_lines(service, options));
+    let mut line = |line: &str| text.push_str(&detail_line(line, options));
     if !service.domains.is_empty() && !options.summary {
         let limit = if options.all { service.domains.len() } else { MAX_LISTED_DOMAINS };
         line(&format!("domains: {}", join_truncated(&service.domains, limit)));
     }
-    if let (Some(release), Some(commit)) = (&service.completed, service.commit())
-        && !options.summary
-    {
+    if let (Some(release), Some(commit)) = (&service.completed, service.commit()) {
         // While hosts may run different releases, name the release that the commit belongs to.
         if service.active.is_some() || service.mixed {
             line(&format!("commit of {}: {commit}", release.id));
-        } else {
+        } else if !options.summary {
             line(&format!("commit: {commit}"));
         }
     }
@@ -423,7 +436,8 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     }
     quarantine.sort_by_key(|entry| std::cmp::Reverse(entry.rollout));
     for entry in quarantine.iter().take(MAX_LISTED_QUARANTINES) {
-        line(&format!("{} {}: {}", paint.bad("quarantined"), entry.release, entry.reason));
+        let rollout = entry.rollout.map(|id| format!(" ({})", RolloutId(id))).unwrap_or_default();
+        line(&format!("{} {}: {}{rollout}", paint.bad("quarantined"), entry.release, entry.reason));
     }
     let more =
         service.quarantine.len().saturating_sub(quarantine.len().min(MAX_LISTED_QUARANTINES));

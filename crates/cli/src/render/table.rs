@@ -22,6 +22,16 @@ impl Table {
         self.lines.push(Line::Row(cells.into()));
     }
 
+    pub(super) fn remove_column(&mut self, title: &str) {
+        let Some(at) = self.head.iter().position(|it| it == title) else { return };
+        self.head.remove(at);
+        for line in &mut self.lines {
+            if let Line::Row(cells) = line {
+                cells.remove(at);
+            }
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }

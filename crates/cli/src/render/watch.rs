@@ -7,16 +7,24 @@ use model::{RolloutId, ServiceName};
 
 use super::{Printer, ids, json, lay_out, live, paint, status, text, with_fleet_options};
 
+/// Rewords an event here, because JSON keeps the agent's text.
+fn in_plain_words(text: &str) -> String {
+    if let Some(rest) = text.strip_prefix("slot of ") {
+        return format!("rollout lock of {rest}");
+    }
+    // That a host has its turn shows in its first step.
+    text.trim_start_matches("granted → ").replace("failed while granted", "failed while preparing")
+}
+
 impl Printer {
     pub(crate) fn event(&mut self, event: &Event) {
         if self.json {
             self.write(&json::event(event).to_string());
         } else if self.details || !matches!(event.detail, Some(Detail::Granted(_))) {
-            // That a host has its turn shows in its first step.
-            let step = event.text.strip_prefix("granted → ").filter(|_| !self.details);
+            let text = if self.details { event.text.clone() } else { in_plain_words(&event.text) };
             let sentence =
                 event.service.as_ref().map(|name| format!("{name}: ")).unwrap_or_default()
-                    + &ids::shortened(step.unwrap_or(&event.text));
+                    + &ids::shortened(&text);
             let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
             self.wrapped_line(&text, text::EVENT_INDENT);
         }

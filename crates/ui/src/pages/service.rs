@@ -105,6 +105,7 @@ fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                                     (rollout::change(entry))
                                     @if let Some(origin) = entry.provenance.as_ref().filter(|it| !it.git_rev.is_empty()) {
                                         p.small.muted { "commit " (Provenance::describe_revision(&origin.git_rev)) }
+                                        @if !origin.subject.is_empty() { p.small.muted { (origin.subject) } }
                                     }
                                 }
                                 td.wide { @if let Some(by) = &entry.by { (shortened(&by.reason)) } }

@@ -225,6 +225,8 @@ async fn follow_to_end(
             if state.was_active || options.outlives_reader {
                 let changed = state.status.services.iter().filter(|it| !is_unchanged(it));
                 context.printer.completed(&changed.collect::<Vec<_>>());
+            } else {
+                context.printer.completed_earlier(&state.status.services);
             }
             if options.release.is_some() && options.has_ended {
                 state

@@ -3,41 +3,81 @@
 use std::collections::BTreeSet;
 
 use api::{
-    v1::{Health, ServiceStatus, StatusResponse},
+    application::Application,
+    v1::{Availability, Health, HostStatus, ServiceStatus, StatusResponse},
     view::State,
 };
+use model::fleet::Provenance;
 
-use super::{RenderOptions, body, describe_state, job_has_problem};
+use super::{RenderOptions, body, describe_state, job_has_problem, push_lines};
 use crate::render::{
+    history::short_commit,
+    hosts::is_only_unreachable,
     ids::{join_truncated, short},
     paint::{Paint, columns, pad},
 };
 
 /// The most hosts, holds or notices in one list.
 const MAX_ENTRIES: usize = 12;
-const MAX_LISTED_SERVICES: usize = 3;
+const MAX_LISTED_NAMES: usize = 3;
 
-/// The size of what is shown, and which services have a problem.
+/// The size of what is shown, and its problems.
 pub(super) fn verdict(status: &StatusResponse, options: RenderOptions) -> String {
-    let hosts: BTreeSet<_> =
-        status.with_system().flat_map(|it| &it.hosts).map(|it| &it.host).collect();
+    let hosts = hosts_where(status, |_, _| true);
     let size =
         format!("{} on {}", count(status.services.len(), "service"), count(hosts.len(), "host"));
     if status.stale {
         return size;
     }
 
-    let troubled: Vec<_> =
-        status.with_system().filter(|it| has_problem(status, it)).map(|it| &it.service).collect();
-    if !troubled.is_empty() {
-        let names = join_truncated(&troubled, MAX_LISTED_SERVICES);
-        return format!("{size}, {}", options.paint.bad(&format!("problems in {names}")));
+    let troubled = status.with_system().filter(|it| has_problem(status, it));
+    let failed = status.with_system().filter(|it| has_failed_push(it));
+    let lists = [
+        ("cannot reach", unreachable(status)),
+        ("problems in", troubled.map(|it| it.service.as_str()).collect()),
+        (
+            "a failed push of",
+            failed.map(|it| it.application_name().unwrap_or(&it.service)).collect(),
+        ),
+        ("another release on excluded", hosts_where(status, is_left_behind)),
+    ];
+    let mut problems = Vec::new();
+    for (label, names) in lists.into_iter().filter(|(_, names)| !names.is_empty()) {
+        let names = join_truncated(&Vec::from_iter(names), MAX_LISTED_NAMES);
+        problems.push(options.paint.bad(&format!("{label} {names}")));
+    }
+    if !problems.is_empty() {
+        return format!("{size}, {}", problems.join("; "));
     }
 
     let is_quiet = status.freeze.is_none()
         && super::notices(status, options).is_empty()
         && status.with_system().all(|it| body(it, options).is_empty());
     if is_quiet { format!("{size}, {}", options.paint.good("no problems")) } else { size }
+}
+
+pub(super) fn unreachable(status: &StatusResponse) -> BTreeSet<&str> {
+    hosts_where(status, is_only_unreachable)
+}
+
+fn hosts_where(
+    status: &StatusResponse,
+    test: fn(&HostStatus, &ServiceStatus) -> bool,
+) -> BTreeSet<&str> {
+    let hosts =
+        status.with_system().flat_map(|it| it.hosts.iter().filter(move |host| test(host, it)));
+    hosts.map(|it| it.host.as_str()).collect()
+}
+
+fn is_left_behind(host: &HostStatus, service: &ServiceStatus) -> bool {
+    let releases = host.current.as_ref().zip(service.completed.as_ref());
+    host.excluded.is_some()
+        && host.availability() == Availability::In
+        && releases.is_some_and(|(a, b)| a.id != b.id)
+}
+
+fn has_failed_push(service: &ServiceStatus) -> bool {
+    service.quarantine.iter().any(|it| it.rollout >= Some(service.last_good_push))
 }
 
 fn has_problem(status: &StatusResponse, service: &ServiceStatus) -> bool {
@@ -48,13 +88,20 @@ fn has_problem(status: &StatusResponse, service: &ServiceStatus) -> bool {
 
 /// The services by application. Those with a problem or other news come first.
 pub(super) fn services(status: &StatusResponse, options: RenderOptions) -> String {
+    let rank = |it: &&ServiceStatus| (!has_problem(status, it), body(it, options).is_empty());
+    let mut applications = status.applications();
+    applications
+        .extend(status.system.iter().map(|it| Application { name: None, services: vec![it] }));
+    applications.sort_by_cached_key(|it| it.services.iter().map(rank).min());
+
     let mut rows = Vec::new();
-    for application in status.applications() {
-        let name = application.name.map(|name| format!("{name}  ")).unwrap_or_default();
-        rows.extend(application.services.iter().map(|it| (name.clone(), *it, body(it, options))));
+    for Application { name, mut services } in applications {
+        let name = name.map(|name| format!("{name}  ")).unwrap_or_default();
+        services.sort_by_cached_key(rank);
+        for (at, service) in services.iter().enumerate() {
+            rows.push((name.clone(), *service, body_after(&services[..at], service, options)));
+        }
     }
-    rows.extend(status.system.iter().map(|it| (String::new(), it, body(it, options))));
-    rows.sort_by_cached_key(|(_, service, body)| (!has_problem(status, service), body.is_empty()));
 
     let application_width = rows.iter().map(|(name, ..)| columns(name)).max().unwrap_or(0);
     let service_width = status.services.iter().map(|it| columns(&it.service)).max().unwrap_or(0);
@@ -69,18 +116,40 @@ pub(super) fn services(status: &StatusResponse, options: RenderOptions) -> Strin
     text
 }
 
+/// A service's lines, without what a service above has said about their joint push.
+fn body_after(above: &[&ServiceStatus], service: &ServiceStatus, options: RenderOptions) -> String {
+    let id = |it: &ServiceStatus| it.active.as_ref().map(|active| active.id);
+    let Some(partner) = above.iter().find(|it| id(it).is_some() && id(it) == id(service)) else {
+        return body(service, options);
+    };
+
+    let mut service = service.clone();
+    service
+        .holds
+        .retain(|hold| hold.gate.is_none() || partner.holds.iter().all(|it| it.text != hold.text));
+    body(&service, options).replacen(&push_lines(partner, options), "", 1)
+}
+
 fn facts(status: &StatusResponse, service: &ServiceStatus, paint: Paint) -> Vec<String> {
-    let mut facts = vec![match &service.completed {
-        Some(release)
-            if status.state_of(service) == State::Ok
-                && !service.mixed
-                && !service.hosts.iter().any(api::v1::HostStatus::is_transferring) =>
-        {
-            let version = service.commit().unwrap_or_else(|| short(&release.id));
-            format!("running {version} on {}", count(service.capacity().serving, "host"))
+    let commit = short_commit(service.git_rev());
+    let mut facts = Vec::new();
+    if let Some(release) = &service.completed
+        && status.state_of(service) == State::Ok
+        && !service.mixed
+        && !service.hosts.iter().any(HostStatus::is_transferring)
+    {
+        let version = commit.unwrap_or_else(|| short(&release.id));
+        facts.push(format!("running {version} on {}", count(service.capacity().serving, "host")));
+    } else {
+        facts.push(describe_state(service, paint));
+        // With several releases, the body says which one the commit belongs to.
+        if service.active.is_none() && !service.mixed {
+            facts.extend(commit.map(|commit| format!("commit {commit}")));
         }
-        _ => describe_state(service, paint),
-    }];
+    }
+    if service.git_rev().ends_with(Provenance::DIRTY) && service.active.is_none() {
+        facts.push("with uncommitted changes".to_owned());
+    }
     if !service.domains.is_empty() {
         facts.push(join_truncated(&service.domains, 1));
     }
