@@ -1,21 +1,17 @@
-//! P6: a release that fails on a full disk is not quarantined.
+//! Names a full disk in the report of a failure, because the host machine cannot see the disk.
 
 use std::path::Path;
 
-use model::fleet::{Cause, Report};
+use model::fleet::{Cause, Failure, Report};
 
 use crate::checks::has_room;
 
-/// Turns a failure of the release into an infrastructure failure if the disk is full. The host
-/// machine cannot see the disk, and reverts the same way after either.
-pub(super) fn excuse_release(report: &mut Report, state_dir: &Path) {
-    let (cause, reason) = match report {
-        Report::Failed { failure, .. } => (&mut failure.cause, &mut failure.reason),
-        Report::Availability { cause, reason, .. } => (cause, reason),
-        _ => return,
-    };
-    if *cause == Cause::Release && !has_room(state_dir, 1) {
-        *cause = Cause::Infrastructure;
-        *reason = format!("{reason}; the disk that holds {} is full", state_dir.display());
+/// Leaves the cause as it is: only the fleet knows whether the release may be excused.
+pub(super) fn add_to_reason(report: &mut Report, state_dir: &Path) {
+    if let Report::Failed { failure, .. } = report
+        && failure.cause == Cause::Release
+        && !has_room(state_dir, 1)
+    {
+        failure.reason.push_str(Failure::FULL_DISK);
     }
 }

@@ -185,7 +185,7 @@ pub async fn run(
                 }
                 Effect::Log(text) => info!(%service, "{text}"),
                 Effect::Propose { id, mut report } => {
-                    full_disk::excuse_release(&mut report, &world.context.directories.state);
+                    full_disk::add_to_reason(&mut report, &world.context.directories.state);
                     // The handoff benchmark matches this message, which means that a report is
                     // being sent.
                     debug!(%service, ?report, "reports");

@@ -110,6 +110,8 @@ pub const DISK_COMPARISON: u32 = 6;
 pub const MIGRATION_RISKS: u32 = 6;
 /// After a lost log, a stuck host is recorded, and `rollback` finishes an interrupted undo.
 pub const LOST_CHANGES: u32 = 6;
+/// A rollback that fails on a full disk does not quarantine its target.
+pub const FULL_DISKS: u32 = 6;
 /// A removed service that another application takes gets a database of its own.
 pub const NEW_OWNERS: u32 = 6;
 /// The move of a job is recorded. Other jobs of one name are separate.

@@ -169,6 +169,11 @@ pub struct Failure {
     pub tail: Arc<str>,
 }
 
+impl Failure {
+    /// Ends the reason if the host's disk is full. The fleet matches it, so it must not change.
+    pub const FULL_DISK: &str = "; the host's disk is full";
+}
+
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn apply_report(
         &mut self,

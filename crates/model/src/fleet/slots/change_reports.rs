@@ -4,8 +4,8 @@ use crate::{
     Fence, HostId, RolloutId,
     fleet::{
         Availability, Cause, Change, ChangeOutcome, EventKind, Failure, Halt, HaltedPhase,
-        HostService, Order, OverlapTest, PartState, PhaseKind, Purpose, Refusal, RolloutPhase,
-        context::ServiceContext, since,
+        HostService, Order, OverlapTest, PartState, PhaseKind, Purpose, Refusal, RolloutKind,
+        RolloutPhase, context::ServiceContext, since,
     },
 };
 
@@ -91,8 +91,17 @@ impl ServiceContext<'_> {
         let purpose = change.purpose;
         self.mark_port_unproven(host, failure.phase)?;
         self.shorten_revert(host, failure)?;
+
+        // P6: a full disk excuses only a rollback's target. A push may have filled the disk itself.
+        let is_excused = self.level >= since::FULL_DISKS
+            && failure.reason.ends_with(Failure::FULL_DISK)
+            && purpose.rollout().is_some_and(|id| {
+                self.rollout(id).is_ok_and(|it| it.kind == RolloutKind::Rollback)
+            });
         let is_retried = failure.cause == Cause::Release
-            && (self.retries_rollback(host, failure) || self.retries_first_overlap(host));
+            && (is_excused
+                || self.retries_rollback(host, failure)
+                || self.retries_first_overlap(host));
         let failure = &Failure {
             cause: if is_retried { Cause::Infrastructure } else { failure.cause },
             ..failure.clone()

@@ -148,3 +148,22 @@ async fn full_disk_does_not_quarantine_a_rollback_target() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
+async fn push_that_fills_the_disk_is_rolled_back() -> Result<()> {
+    with_own_mounts(|| async {
+        let (fixture, _disks) = TestFleet::with_disks(1).await?;
+        let first = served_release(&fixture).await?;
+        let cache = fixture.fleet.agents[0].state.join("application-cache");
+        let prelude =
+            format!("cat /dev/zero > '{0}'; truncate -s -4M '{0}'; exit 1", cache.display());
+        let release = fixture.release(&Recipe { prelude, ..Recipe::good("fills") })?;
+
+        let push = format!("push {release} web --wait --timeout 60s");
+        expect_exit(&fixture, &[], 0, &push, (1, "disk is full")).await?;
+        assert_eq!(served_release(&fixture).await?, first);
+        Ok(())
+    })
+    .await
+}
