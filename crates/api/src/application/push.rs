@@ -83,6 +83,15 @@ impl<'a> Push<'a> {
     /// The state of one service, such as "completed" or "not changed, because web failed".
     #[must_use]
     pub fn state_of(&self, rollout: &Rollout) -> String {
+        // Every service records the failure of the shared migration.
+        if rollout.outcome() == Outcome::FailedInMigration
+            && rollout.service != self.decisive().service
+            && rollout.waves == 0
+            && !rollout.downtime.is_some_and(|it| it.stopped)
+        {
+            return "not changed, because the migration failed".into();
+        }
+
         let state = if rollout.is_left_out() { "not changed".into() } else { rollout.state() };
         let follows = rollout.is_left_out() || rollout.outcome() == Outcome::RolledBack;
         if !follows || rollout.has_own_failure() {

@@ -40,6 +40,9 @@ impl TryFrom<v1::RevertRequest> for Mutation {
 }
 
 impl v1::RevertPlan {
+    /// Begins the warning that a plain rollback does more than cancel a blocked rollout.
+    pub const ALSO_ROLLS_BACK: &str = "this also rolls back the release that is running";
+
     /// Describes the plan that the fleet has made for `request`.
     #[must_use]
     pub fn from_plan(request: &Revert, plan: &RevertPlan<'_>) -> Self {
@@ -84,6 +87,7 @@ impl v1::RevertPlan {
                 .into_iter()
                 .chain(skipped_warnings(request, plan))
                 .chain(dropped_warnings(plan))
+                .chain(abort_advice(plan).filter(|_| request.is_plain()))
                 .chain(database_effects(plan))
                 .chain(secrets_warning(plan, &kept_secrets))
                 .collect(),
@@ -260,6 +264,25 @@ fn dropped_warnings(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<St
             )
         })
         .collect()
+}
+
+/// Offers to cancel only a blocked rollout, unless that would keep an unusable release.
+fn abort_advice(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Option<String> {
+    let blocked = input.dropped().filter(|_| matches!(action, RevertAction::RollBack(_)))?;
+    let service = input.service;
+    let kept = &blocked.before.as_ref()?.id;
+    if service.is_rejected(kept)
+        || service.quarantine().contains_key(kept)
+        || service.ahead().contains(kept)
+    {
+        return None;
+    }
+    Some(format!(
+        "{}. To cancel only {}: `deployinator abort {}`",
+        v1::RevertPlan::ALSO_ROLLS_BACK,
+        blocked.id,
+        blocked.joint.first().unwrap_or(input.name)
+    ))
 }
 
 /// The plan's effects on migrations and contracts.

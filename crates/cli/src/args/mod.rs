@@ -157,7 +157,8 @@ pub(crate) struct GlobalOptions {
     /// Print every host, step and id, instead of a summary.
     #[arg(long, global = true, display_order = 901)]
     pub(crate) details: bool,
-    /// Ask nothing: confirm what the command does, and decline optional extras.
+    /// Ask nothing: go ahead despite warnings, even of uploading credentials or removing gates.
+    /// Optional extras are declined.
     // Commands that need a confirmation also declare it, so that their help shows it.
     #[arg(long, global = true, display_order = 901)]
     pub(crate) yes: bool,

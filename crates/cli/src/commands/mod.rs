@@ -117,7 +117,10 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         options: common.clone(),
     };
     let shows_expiries = matches!(command, Command::Status(_));
-    let result = dispatch(&mut context, command, &common).await;
+    let mut result = dispatch(&mut context, command, &common).await;
+    if !needs_no_client && let Err(failure) = &mut result {
+        context.explain_unknown_service(failure).await;
+    }
     connection::remember_hosts(&context.client, &common);
     if !shows_expiries {
         connection::warn_of_agent_expiry(&context.client);

@@ -35,7 +35,15 @@ async fn show(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure>
     let named = args.name();
     let mut status = context.client.status(named.as_ref()).await?;
     if named.is_none() && !context.json {
+        let mut omitted: Vec<_> = status.services.iter().map(|it| it.service.clone()).collect();
         keep_project(&mut status);
+        omitted.retain(|name| status.service(name).is_none());
+        if !omitted.is_empty() {
+            render::warn(&format!(
+                "this leaves out {}. For all services, run it outside the project's folder",
+                omitted.join(", ")
+            ));
+        }
     }
     context.printer.policies(&status);
     Ok(status_exit_code(&status))

@@ -3,6 +3,7 @@
 //! The leader accepts the request only if no rollout has started or ended since the plan was made.
 
 mod legacy;
+mod scope;
 
 use std::collections::BTreeSet;
 
@@ -15,6 +16,7 @@ use api::{
 };
 use model::{self, RolloutId, ServiceName, fleet::since};
 
+use self::scope::Scope;
 use super::{
     Context, check_quorum, operator, precondition,
     shared::{
@@ -39,10 +41,20 @@ struct Snapshot {
 }
 
 pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
+    let scope = Scope::new(context.services_to_roll_back(&args.services).await?, &args.services);
+    roll_back(context, args, &scope).await.map_err(|mut failure| {
+        if let Some(next) = &mut failure.next {
+            scope.widen(next);
+        }
+        failure
+    })
+}
+
+async fn roll_back(context: &mut Context, args: Rollback, scope: &Scope) -> Result<u8, Failure> {
     let Rollback { to, from, quarantine, with_staged_secrets, urgent, dry_run, services, wait, by } =
         args;
-    let argument = services.named.clone();
-    let services = context.services_to_roll_back(&services).await?;
+    let argument = services.named;
+    let services = &scope.services;
     if quarantine && !dry_run && by.reason.trim().is_empty() {
         return Err(Failure::new(
             Exit::Usage,
@@ -60,10 +72,10 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     } else {
         IfDown::Warn
     };
-    let mut snapshot = Snapshot::read(context, &services)
-        .await
-        .map_err(|failure| suggest_to(failure, argument))?;
+    let mut snapshot =
+        Snapshot::read(context, services).await.map_err(|failure| suggest_to(failure, argument))?;
     snapshot.warn_of_full_disks();
+    scope.warn_of_split(context, &snapshot.status).await;
     if with_staged_secrets {
         fleet_level::check_at_least(
             since::ORDERED_SECRETS,
@@ -108,13 +120,15 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
         }
         let mut plans = plans?;
         snapshot.add_job_changes(&mut plans);
-        let drops_push = is_plain && snapshot.warn_of_blocked_push(&mut plans);
+        for plan in &mut plans {
+            plan.text.iter_mut().chain(&mut plan.warnings).for_each(|text| scope.widen(text));
+        }
         if dry_run || plans.iter().all(|plan| plan.action() == RevertAction::Nothing && !quarantine)
         {
             context.printer.rollback_plans(&plans, dry_run);
             return snapshot.check_unchanged(&plans, if_down);
         }
-        confirm_surprises(&mut plans, drops_push, with_staged_secrets)?;
+        confirm_surprises(&mut plans, with_staged_secrets)?;
         request.basis = precondition(&snapshot.status, &services[0]);
         let result = match snapshot.is_legacy() {
             true => legacy::send(context, &snapshot, &request, &plans).await,
@@ -132,7 +146,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
             request.from =
                 Some(snapshot.release_to_leave(&request).ok_or_else(|| failure.clone())?);
         }
-        snapshot = snapshot.after_race(context, &services, failure, is_plain).await?;
+        snapshot = snapshot.after_race(context, services, failure, is_plain).await?;
         context.printer.progress(&format!("{} changed in the meantime", services[0]));
     }
 }
@@ -151,12 +165,9 @@ fn suggest_to(mut failure: Failure, argument: Option<ServiceName>) -> Failure {
 }
 
 /// Asks on a terminal if the rollback may not do what the user expects.
-fn confirm_surprises(
-    plans: &mut [RevertPlan],
-    drops_push: bool,
-    with_staged_secrets: bool,
-) -> Result<(), Failure> {
-    let question = if drops_push {
+fn confirm_surprises(plans: &mut [RevertPlan], with_staged_secrets: bool) -> Result<(), Failure> {
+    let mut warnings = plans.iter().flat_map(|plan| &plan.warnings);
+    let question = if warnings.any(|it| it.starts_with(RevertPlan::ALSO_ROLLS_BACK)) {
         "roll back the running release"
     } else if plans.iter().any(|plan| plan.follows_undo) {
         "go back a second release"
@@ -168,9 +179,12 @@ fn confirm_surprises(
     if !confirm::may_ask() {
         return Ok(());
     }
+
+    let mut seen = BTreeSet::new();
     plans
         .iter_mut()
         .flat_map(|plan| plan.warnings.drain(..))
+        .filter(|warning| seen.insert(warning.clone()))
         .for_each(|warning| render::warn(&warning));
     confirm::prompt(question)
 }
@@ -237,22 +251,6 @@ impl Snapshot {
                 plan.text.extend(to.job_changes(service.completed.as_ref(), &plan.service));
             }
         }
-    }
-
-    /// Adds a warning if a plain rollback does more than cancel the open push. Returns whether it did.
-    fn warn_of_blocked_push(&self, plans: &mut [RevertPlan]) -> bool {
-        for plan in plans.iter_mut().filter(|plan| plan.action() == RevertAction::RollBack) {
-            let service = &plan.service;
-            let active = self.status.service(service).and_then(|it| it.active.as_ref());
-            if let Some(blocked) = active.filter(|it| !it.is_undo()) {
-                plan.warnings.push(format!(
-                    "this also rolls back the release that is running. To cancel only {}, use `deployinator abort {service}` instead",
-                    RolloutId(blocked.id)
-                ));
-                return true;
-            }
-        }
-        false
     }
 
     /// The result of a rollback that starts no rollout.

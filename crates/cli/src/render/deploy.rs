@@ -42,6 +42,8 @@ pub(super) struct DeployProgress {
     ends: BTreeMap<(Option<RolloutId>, Option<String>), u64>,
     /// The service that has first reported the migration's success.
     migrated: Option<String>,
+    /// The migration events that were printed, by time, host and text.
+    migration_events: BTreeSet<(u64, Option<String>, String)>,
     delayed_hosts: BTreeSet<String>,
     pub(super) failures: Failures,
     /// The blockers that were printed, by service, name and host.
@@ -58,6 +60,7 @@ impl DeployProgress {
             now_live: None,
             ends: BTreeMap::new(),
             migrated: None,
+            migration_events: BTreeSet::new(),
             delayed_hosts: BTreeSet::new(),
             failures: Failures::default(),
             blockers: BTreeSet::new(),
@@ -116,6 +119,10 @@ impl Printer {
             let mut event = self.deploy.failures.record_event(event);
             // A migration belongs to the whole push.
             let is_shared = matches!(event.detail, Some(Detail::Migration(_))) && !self.details;
+            let key = (event.at_ms, event.host.clone(), event.text.clone());
+            if is_shared && !self.deploy.migration_events.insert(key) {
+                return;
+            }
             event.service = event.service.filter(|_| self.names_services && !is_shared);
             self.event(&event);
         }

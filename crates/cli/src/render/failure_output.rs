@@ -38,6 +38,8 @@ pub(super) struct Failures {
     fingerprints: BTreeSet<String>,
     /// The `logs` command for the first failure of each service and release.
     commands: BTreeMap<(String, Option<String>), String>,
+    /// The services that have reported each release's migration. Only one of them has its log.
+    migrating: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Failures {
@@ -53,7 +55,7 @@ impl Failures {
                     );
                 }
                 Some(Detail::Migration(moved)) => {
-                    self.suggest(service, Some(&moved.release), " --migration");
+                    self.suggest_migration(service, &moved.release);
                 }
                 Some(Detail::Contract(_) | Detail::Backup(_)) => {
                     self.suggest(service, None, " --migration");
@@ -103,6 +105,15 @@ impl Failures {
         if !output.is_empty() && !self.fingerprints.insert(fingerprint(&shown_part(output))) {
             output.clear();
         }
+    }
+
+    fn suggest_migration(&mut self, service: &str, release: &str) {
+        let join = |names: &BTreeSet<String>| Vec::from_iter(names.clone()).join(" ");
+        let services = self.migrating.entry(release.to_owned()).or_default();
+        self.commands.remove(&(join(services), Some(release.to_owned())));
+        services.insert(service.to_owned());
+        let services = join(services);
+        self.suggest(&services, Some(release), " --migration");
     }
 
     fn suggest(&mut self, services: &str, release: Option<&str>, filter: &str) {

@@ -182,7 +182,6 @@ impl Columns {
     fn short_lines(&mut self, service: &ServiceName, batch: &LogLines, paint: Paint) -> String {
         let kind = match &batch.task {
             Some(task) => format!(" {task}"),
-            None if batch.restored => " old release".to_owned(),
             None if batch.stream() == LogStream::Serve => String::new(),
             None => format!(" {}", enum_label::<LogStream>(batch.stream)),
         };
@@ -323,6 +322,17 @@ mod tests {
             columns.label(&web, &source(false), plain),
             "web h1       dir-01234567 #3   serve    │"
         );
+    }
+
+    #[test]
+    fn short_prefix_does_not_mark_a_restored_release() {
+        let batch = LogLines { lines: vec![line("x")], ..source(true) };
+        let text = Columns::default().short_lines(
+            &"web".parse().unwrap(),
+            &batch,
+            Paint { colored: false },
+        );
+        assert_eq!(text, "web h1 │ x\n");
     }
 
     #[test]

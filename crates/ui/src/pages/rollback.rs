@@ -25,6 +25,13 @@ pub(super) fn advice(page: &Page<'_>, service: &ServiceStatus, from: &Release) -
     // Older agents name no target, so the preview is always offered.
     let named = if moving.is_empty() { &services } else { &moving };
     let command = format!("deployinator rollback --service {}", names(named, " --service "));
+    let targets: BTreeSet<_> =
+        moving.iter().flat_map(|it| &it.rollback_target).map(|it| &it.id).collect();
+    if targets.len() > 1 {
+        return vec![format!(
+            "The services' previous releases differ. Choose one from the history `{command} --to RELEASE --dry-run`"
+        )];
+    }
     let mut advice = vec![format!("Preview a rollback `{command} --dry-run`")];
 
     if let Some(to) = moving.first().and_then(|it| it.rollback_target.as_ref())
@@ -47,8 +54,7 @@ pub(super) fn advice(page: &Page<'_>, service: &ServiceStatus, from: &Release) -
 
 fn can_return(page: &Page<'_>, service: &ServiceStatus, to: &Release) -> bool {
     let floor = service.database.as_ref().map_or(0, |database| database.floor);
-    service.rollback_target.as_ref().is_some_and(|it| it.id == to.id)
-        && floor <= to.generation()
+    floor <= to.generation()
         && (model::ReleaseId::from_upload_source(&to.source).is_none()
             || is_kept(page, service, to))
 }

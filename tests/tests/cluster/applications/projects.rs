@@ -126,6 +126,35 @@ async fn application_name_selects_its_services_unless_a_service_has_it() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn advice_covers_the_whole_application() -> Result<()> {
+    let fixture = start(None).await?;
+    Project::new(&fixture, "v1", "name = 'shop'")?.deploy().await?;
+    let shop = Project::new(&fixture, "v2", "name = 'shop'")?;
+    shop.deploy().await?;
+    shop.assert_exit("abort shop", 5, &["shop is an application", "(one, two)"]).await?;
+    shop.assert_exit("status shpo", 5, &["applications: shop"]).await?;
+    shop.assert_exit("policy show", 0, &["leaves out web"]).await?;
+    shop.assert_exit("rollback one --dry-run", 0, &["this leaves two on"]).await?;
+    shop.assert_exit("rollback shop --to deadbee", 5, &["history shop"]).await?;
+
+    let keys = "name = 'shop'\nmigrate = ['sh', '-c', 'echo no table; exit 1']";
+    let broken = Project::new(&fixture, "v3", keys)?;
+    shop.assert_exit("freeze --reason test", 0, &[]).await?;
+    broken.assert_exit("push . --until held", 3, &[]).await?;
+    let text = shop.assert_exit("rollback --wait", 0, &[]).await?;
+    assert_eq!(text.matches("To cancel only").count(), 1, "{text}");
+    shop.assert_exit("thaw", 0, &[]).await?;
+    shop.assert_exit("rollback shop", 5, &["rollback shop --to RELEASE"]).await?;
+
+    let expected = ["logs one two --migration", "two: not changed, because the migration failed"];
+    let text = broken.assert_exit("push . --wait", 1, &expected).await?;
+    for once in ["full output", "failed: exit code 1"] {
+        assert_eq!(text.matches(once).count(), 1, "{text}");
+    }
+    shop.assert_exit("logs one two --migration", 0, &["no table"]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn first_application_name_prompts_or_warns() -> Result<()> {
     let fixture = start(None).await?;
     Project::new(&fixture, "unnamed", "")?.deploy().await?;

@@ -221,3 +221,15 @@ async fn offered_rollbacks_cover_the_application_and_succeed() -> Result<()> {
     }
     site.browser.wait_until(&format!("!{offer}")).await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_of_services_with_different_targets_asks_for_one() -> Result<()> {
+    let site = Site::start().await?;
+    site.push("shop", &SHOP, "b7305ce", "").await?;
+    site.push("shop", &SHOP, "61ac8b2", "").await?;
+    run_ok(&site.fixture, &[0], "rollback store --wait").await?;
+    site.push("shop", &SHOP, "e05d374", "").await?;
+
+    site.visit("store").await?;
+    site.browser.wait_for_text("#commands", "--to RELEASE").await
+}

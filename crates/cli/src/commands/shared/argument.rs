@@ -4,7 +4,8 @@
 use api::v1::{ServiceStatus, StatusResponse};
 use model::{ServiceName, secrets::list};
 
-use crate::{commands::Context, render};
+use super::lookup;
+use crate::{commands::Context, failure::Failure, render};
 
 impl Context {
     /// The status of the application that the argument means, if it means one.
@@ -25,11 +26,29 @@ impl Context {
         let left_out = names(&status, |it| it.service != name.as_str());
         if !left_out.is_empty() {
             render::warn(&format!(
-                "{name} means the service, not the application, so this leaves out {}",
+                "{name} means the service, not the application, so this leaves out {}. To include them, omit the name in the project's folder",
                 list(&left_out)
             ));
         }
         None
+    }
+
+    /// Adds the fleet's applications to the refusal of an unknown service.
+    pub(crate) async fn explain_unknown_service(&self, failure: &mut Failure) {
+        let Some((_, rest)) = failure.text.split_once("no host declares service ") else { return };
+        let Some((name, _)) = rest.split_once(';') else { return };
+        let Ok(status) = self.client.status(None).await else { return };
+
+        let applications = lookup::applications_suffix(&status);
+        let own = names(&narrow(status, name), |_| true);
+        if own.is_empty() {
+            failure.text += &applications;
+        } else {
+            failure.next = Some(format!(
+                "{name} is an application. Name one of its services ({}), or omit the name in the project's folder",
+                list(&own)
+            ));
+        }
     }
 
     /// Replaces each application with those of its services to which the command applies. If it

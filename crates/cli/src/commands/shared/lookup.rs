@@ -33,9 +33,19 @@ pub(crate) fn only_service(status: &StatusResponse) -> Result<ServiceName, Failu
     };
     let text = match names.is_empty() {
         true => "the fleet has no services yet".to_owned(),
-        false => format!("a service is required; the fleet has {}", names.join(", ")),
+        false => format!(
+            "a service is required; the fleet has {}{}",
+            names.join(", "),
+            applications_suffix(status)
+        ),
     };
     Err(Failure::new(Exit::Usage, text, Some(next)))
+}
+
+/// The named applications, to follow a list of services.
+pub(super) fn applications_suffix(status: &StatusResponse) -> String {
+    let names: Vec<_> = status.applications().iter().filter_map(|it| it.name).collect();
+    if names.is_empty() { String::new() } else { format!("; applications: {}", names.join(", ")) }
 }
 
 /// The error for an id from an agent that this version cannot parse.

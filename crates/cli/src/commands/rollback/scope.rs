@@ -1,0 +1,63 @@
+//! Keeps a rollback from splitting an application unnoticed.
+
+use api::v1::StatusResponse;
+use model::{ServiceName, secrets::list};
+
+use crate::{
+    args::ServiceList,
+    commands::{Context, shared::application::defined_by},
+    render,
+};
+
+/// The services to roll back, and how the user has chosen them.
+pub(super) struct Scope {
+    pub(super) services: Vec<ServiceName>,
+    named: Vec<ServiceName>,
+}
+
+impl Scope {
+    pub(super) fn new(services: Vec<ServiceName>, args: &ServiceList) -> Self {
+        Self { services, named: args.names() }
+    }
+
+    /// Makes suggested commands choose the same services. The fleet advises on one at a time.
+    pub(super) fn widen(&self, text: &mut String) {
+        if self.services.len() == 1 {
+            return;
+        }
+        let flag = if self.named.len() > 1 { " --service " } else { " " };
+        let chosen: String = self.named.iter().flat_map(|name| [flag, name.as_str()]).collect();
+        for service in &self.services {
+            *text =
+                text.replace(&format!(" rollback {service} --"), &format!(" rollback{chosen} --"));
+            if self.named.len() <= 1 {
+                *text =
+                    text.replace(&format!(" history {service}`"), &format!(" history{chosen}`"));
+            }
+        }
+    }
+
+    /// Warns if the user has named only some of the services that run a release.
+    pub(super) async fn warn_of_split(&self, context: &Context, status: &StatusResponse) {
+        let first =
+            status.service(self.services[0].as_str()).filter(|_| self.named == self.services);
+        // An unfinished push is aborted for all of its services.
+        let settled = first.filter(|it| it.active.is_none());
+        let Some(release) = settled.and_then(|it| it.completed.as_ref()) else { return };
+
+        let mut left_out = Vec::new();
+        for name in defined_by(release).into_iter().filter(|it| !self.services.contains(it)) {
+            let completed = context.try_status(&name).await.and_then(|it| it.completed);
+            if completed.is_some_and(|it| it.id == release.id) {
+                left_out.push(name);
+            }
+        }
+        if !left_out.is_empty() {
+            render::warn(&format!(
+                "this leaves {} on {}. To roll back together, name each service with --service",
+                list(&left_out),
+                release.id
+            ));
+        }
+    }
+}
