@@ -164,6 +164,15 @@ fn staged_secrets(rollout: &Rollout) -> String {
 
 /// Explains how to deploy a quarantined release after all.
 fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
+    let full_disk = rollout.failures.iter().find(|(_, it)| it.reason.ends_with(Failure::FULL_DISK));
+    if let Some(((host, _), release)) = full_disk.zip(rollout.target.as_ref()) {
+        return format!(
+            "free disk space on {host}. Unless this release filled the disk, lift its quarantine, and push it again: \
+             `deployinator quarantine lift {} --service {} --reason WHY`",
+            release.id, rollout.service
+        );
+    }
+
     let remedy = image_advice::remedy(rollout);
     let fix = match &remedy {
         Some(remedy) => format!("{remedy}. Then push again; this release is quarantined"),

@@ -224,7 +224,7 @@ impl Planner<'_> {
             || kept.agent.forming.cluster() != self.reference.agent.forming.cluster()
         {
             let next = format!(
-                "start the agents of its cluster, or see \"Rebuilt twice\" in docs/guide/cluster.md. To discard its history: `--keep {}`",
+                "start the agents of its cluster, or see \"Rebuilt twice\" in the manual's page on recovery. To discard its history: `--keep {}`",
                 self.reference.name
             );
             return Err(kept.host.refusal(

@@ -161,7 +161,8 @@ async fn push_that_fills_the_disk_is_rolled_back() -> Result<()> {
         let release = fixture.release(&Recipe { prelude, ..Recipe::good("fills") })?;
 
         let push = format!("push {release} web --wait --timeout 60s");
-        expect_exit(&fixture, &[], 0, &push, (1, "disk is full")).await?;
+        let output = expect_exit(&fixture, &[], 0, &push, (1, "disk is full")).await?;
+        assert!(output.contains("next: free disk space on h1"), "{output}");
         assert_eq!(served_release(&fixture).await?, first);
         Ok(())
     })
