@@ -212,6 +212,8 @@ async fn offered_rollbacks_cover_the_application_and_succeed() -> Result<()> {
     site.visit("store").await?;
     let offer = "$$('#commands code').map(it => it.textContent).find(it => it.includes('--from'))";
     for commit in ["e05d374", "61ac8b2"] {
+        // The page shows the hosts' new release before the rollout has ended.
+        site.browser.wait_until(&format!("!!{offer}")).await?;
         let command = site.browser.eval(offer).await?;
         let command = command.as_str().context("no rollback is offered")?;
         run_pasted(&site.fixture, &format!("{command} --wait --timeout 90s")).await?;
