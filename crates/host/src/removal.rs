@@ -22,7 +22,7 @@ use tokio::{
 use crate::{
     checks::service::directories, current_link, images::Images, ledger,
     metadata_firewall::MetadataRule, orphans, responder, runs, secrets, state_file::FileError,
-    store::HostStore, wiring, writable,
+    store::HostStore, transfer, wiring, writable,
 };
 
 /// How long commands started with the `run` command may take to end, beyond the service's grace
@@ -44,6 +44,8 @@ pub enum RemovalError {
     Delete { path: PathBuf, source: io::Error },
     #[error("delete its copies of releases")]
     Copies(#[source] io::Error),
+    #[error("finish the interrupted restore of its data")]
+    Restore(#[source] io::Error),
 }
 
 /// Removes a service that is not in `settings`. Returns a description of each folder that is kept.
@@ -73,6 +75,9 @@ pub async fn remove(
         writable::remove_mirrors(state, service, &BTreeSet::new()).map_err(RemovalError::Copies)?;
         delete(&state.join(writable::MIRRORS).join(service.as_str()))?;
         if assigned.removal.deletes_data {
+            // Without the folders, the restore could never finish. It would block the services
+            // that share them, and a new service of this name.
+            transfer::finish_swaps(state, service).map_err(RemovalError::Restore)?;
             data::delete_unused(settings, service)
         } else {
             Ok(data::list(state, service))

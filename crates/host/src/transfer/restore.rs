@@ -201,6 +201,7 @@ impl Swap {
 }
 
 /// Completes the service's committed restore, so that it never sees a mix of old and new folders.
+/// An unreadable journal is an error, because it may belong to this service.
 pub(crate) fn finish_swaps(state: &Path, service: &ServiceName) -> io::Result<()> {
     let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     for (path, journal) in journals(state)? {

@@ -145,6 +145,31 @@ async fn delete_data_keeps_shared_and_linked_folders() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn delete_data_finishes_an_interrupted_restore() -> Result<()> {
+    let fixture = set_up(1).await?;
+    let state = &fixture.fleet.agents[0].state;
+    declare(&fixture, 0, &["mailer"]).await?;
+
+    // A crash right after a restore's commit leaves these files.
+    let workspace = state.join("data/blog/.deployinator-restore-1-uploads");
+    fs::create_dir_all(workspace.join("new"))?;
+    fs::write(workspace.join("new/restored"), "")?;
+    let journal = serde_json::json!({
+        "services": ["blog", "mailer"],
+        "swaps": [{ "folder": state.join("data/blog/uploads"), "workspace": workspace }],
+        "is_committed": true,
+    });
+    fs::create_dir_all(state.join("restores"))?;
+    fs::write(state.join("restores/1.json"), journal.to_string())?;
+
+    run_ok(&fixture, &[0], "remove blog --yes --delete-data").await?;
+    assert!(state.join("data/mailer/uploads/restored").exists());
+    run_ok(&fixture, &[0], "restart mailer --wait").await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn delete_data_keeps_the_folder_of_a_stopped_partner() -> Result<()> {
     let fixture = set_up(1).await?;
     let data = fixture.fleet.agents[0].state.join("data");
