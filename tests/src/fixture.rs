@@ -360,18 +360,24 @@ impl TestFleet {
 }
 
 /// Polls until `poll` returns a value. `description` names the condition in the timeout error.
-pub async fn poll_until<T>(
+pub async fn poll_until<T>(description: &str, poll: impl AsyncFnMut() -> Option<T>) -> Result<T> {
+    poll_with_timeout(description, WAIT_TIMEOUT, poll).await
+}
+
+/// Like [`poll_until`], for a condition that takes longer than [`WAIT_TIMEOUT`].
+pub async fn poll_with_timeout<T>(
     description: &str,
+    timeout: Duration,
     mut poll: impl AsyncFnMut() -> Option<T>,
 ) -> Result<T> {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let deadline = Instant::now() + timeout;
     loop {
         if let Some(found) = poll().await {
             return Ok(found);
         }
         ensure!(
             Instant::now() < deadline,
-            missed_deadline(format!("waited {WAIT_TIMEOUT:?} until {description}"))
+            missed_deadline(format!("waited {timeout:?} until {description}"))
         );
         sleep(POLL_INTERVAL).await;
     }

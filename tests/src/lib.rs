@@ -40,7 +40,7 @@ pub use clusters::{cluster_show, wait_for_new_cluster};
 pub use daemon::{AgentCommand, AgentExit};
 pub use disk::Disk;
 pub use files::FileServer;
-pub use fixture::{THINK_TIME, TestFleet, WAIT_TIMEOUT, policy, poll_until};
+pub use fixture::{THINK_TIME, TestFleet, WAIT_TIMEOUT, policy, poll_until, poll_with_timeout};
 pub use metrics::{enable_metrics, http, scrape};
 pub use namespaces::{as_pid_1, clock_offset_wrapper, report_skip, with_own_mounts};
 pub use output::JsonOutput;

@@ -1,13 +1,13 @@
 //! Saves and restores that get bad input, or are interrupted.
 
-use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
+use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use api::v1::{self, data_response::Item, restore_data_request};
 use rustix::process::Signal;
 use tests::{
-    AgentCommand, Disk, TestFleet, expect_exit, poll_until, run_ok, wait_for_output,
-    with_own_mounts,
+    AgentCommand, Disk, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, poll_with_timeout,
+    run_ok, wait_for_output, with_own_mounts,
 };
 use tonic::{Streaming, codegen::tokio_stream};
 
@@ -105,13 +105,14 @@ async fn assert_fails(transfer: Transfer, cause: &str) {
     assert!(error.contains(cause), "{error}");
 }
 
+async fn both_services_are(fixture: &TestFleet, wanted: v1::Availability) -> Option<()> {
+    let services = fixture.fleet.status().await.ok()?.services;
+    (services.iter().filter(|it| it.hosts[0].availability() == wanted).count() == 2).then_some(())
+}
+
 async fn wait_for_services(fixture: &TestFleet, wanted: v1::Availability) -> Result<()> {
-    poll_until(&format!("both services are {wanted:?}"), async || {
-        let services = fixture.fleet.status().await.ok()?.services;
-        (services.iter().filter(|it| it.hosts[0].availability() == wanted).count() == 2)
-            .then_some(())
-    })
-    .await
+    let description = format!("both services are {wanted:?}");
+    poll_until(&description, async || both_services_are(fixture, wanted).await).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,9 +147,11 @@ async fn interrupted_transfers_leave_the_services_running() -> Result<()> {
 async fn stalled_reader_ends_the_save() -> Result<()> {
     let fixture = start(TestFleet::headless(1, WORKER)?).await?;
     let transfer = stalled_save(&fixture).await?;
-    // The agent's timeout is longer than the deadline of a wait.
-    tokio::time::sleep(std::time::Duration::from_secs(55)).await;
-    wait_for_services(&fixture, v1::Availability::In).await?;
+    let stall_timeout = Duration::from_mins(1);
+    poll_with_timeout("the agent gives up", stall_timeout + WAIT_TIMEOUT, async || {
+        both_services_are(&fixture, v1::Availability::In).await
+    })
+    .await?;
     assert_fails(transfer, "stalled").await;
     Ok(())
 }
