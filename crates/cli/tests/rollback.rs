@@ -74,7 +74,7 @@ async fn fleet_rollback_is_used_only_if_target_matches() {
     assert_eq!(requests(&busy), (vec!["dir-0000".to_owned()], 0));
     let busy = agent(Some(fleet::rollout())).await;
     let output = rollback(&busy, &[]).await;
-    assert_contains(&output, &["aborting r42", "web rolls back to dir-1111"]);
+    assert_contains(&output, &["this aborts r42", "web rolls back to dir-1111"]);
     assert_eq!(requests(&busy), (vec![], 1));
 }
 

@@ -182,10 +182,10 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
             text
         }
         RevertAction::Abort(rollout) if rollout.reboot.is_some() => {
-            format!("aborting the reboot {}; the hosts keep their system", rollout.id)
+            format!("this aborts the reboot {}; the hosts keep their system", rollout.id)
         }
         RevertAction::Abort(rollout) if input.is_held => format!(
-            "aborting {}, which waits at a gate: {service} stays on {to}. To leave that release too, roll back again",
+            "this aborts {}, which waits at a gate: {service} stays on {to}. To leave that release too, roll back again",
             rollout.id
         ),
         RevertAction::Abort(rollout) => {
@@ -195,7 +195,7 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
                 format!(" for {}", services_of(rollout))
             };
             format!(
-                "aborting {}, which is in progress{services_suffix}: {service} rolls back to {to}",
+                "this aborts {}, which is in progress{services_suffix}: {service} rolls back to {to}",
                 rollout.id
             )
         }
