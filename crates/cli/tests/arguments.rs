@@ -1,4 +1,4 @@
-//! What the CLI prints can be typed as an argument.
+//! Names and ids that the CLI prints are valid arguments.
 
 use api::{
     fake::{FakeAgent, Script, StreamStep},

@@ -1,5 +1,5 @@
-//! The message about a channel's release that drops a persistent folder. Nobody is at a terminal
-//! to read the warning that a push would print.
+//! The message about a channel's release that drops a persistent folder. Unlike a push, a channel
+//! has no terminal for a warning.
 
 use api::v1::StatusResponse;
 use config::NotifyEvent;

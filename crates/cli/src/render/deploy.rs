@@ -36,7 +36,7 @@ pub(super) struct DeployProgress {
     /// Whether routine events are omitted, because the live view shows the same progress.
     pub(super) is_brief: bool,
     live_services: BTreeSet<String>,
-    /// What the result says is live, such as "shop is live on h1, h2".
+    /// The headline of a successful result, such as "shop is live on h1, h2".
     pub(super) now_live: Option<String>,
     /// The revision at which each followed rollout has ended, by rollout and service.
     ends: BTreeMap<(Option<RolloutId>, Option<String>), u64>,

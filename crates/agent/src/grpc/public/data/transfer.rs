@@ -99,7 +99,7 @@ impl Transfer {
         let folders = self.folders()?;
         let mut restore = Restore::begin(self.host.context.state.path(), &folders)?;
 
-        // What a standby host has is outdated, and must not go live beside the archive's data.
+        // A standby host's data is outdated, and must not go live beside the archive's data.
         let resets_rest =
             archive.is_none() || self.host.assignments.borrow().standby.contains(&self.service);
         let mut skipped = 0;
