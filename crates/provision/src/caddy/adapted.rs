@@ -12,6 +12,13 @@ const RESPONDERS: [&str; 4] = ["static_response", "file_server", "reverse_proxy"
 #[derive(Debug, Clone, Default)]
 pub struct Adapted(Value);
 
+struct AdaptedSite<'a> {
+    addresses: &'a Value,
+    loggers: &'a Value,
+    /// The handlers that all requests pass.
+    handlers: Vec<&'a Value>,
+}
+
 impl Adapted {
     pub(super) fn parse(report: &Report) -> Self {
         Self(
@@ -22,12 +29,12 @@ impl Adapted {
 
     /// Whether the directives close the site's block, so that its proxy belongs to another site.
     pub(super) fn lacks_proxy(&self, site: &Site) -> bool {
-        self.find(site).is_some_and(|(_, handlers)| !handlers.into_iter().any(is_our_proxy))
+        self.find(site).is_some_and(|it| !it.handlers.into_iter().any(is_our_proxy))
     }
 
     /// Whether the site's access log gets no entries, although it is turned on.
     pub fn lacks_log(&self, site: &Site) -> bool {
-        let Some((loggers, handlers)) = self.find(site) else { return false };
+        let Some(AdaptedSite { loggers, handlers, .. }) = self.find(site) else { return false };
         let path = access_log::path(&site.service);
         // Caddy 2.6 has one logger for a domain, and later versions a list.
         let mut names = items(loggers).chain([loggers]).filter_map(Value::as_str);
@@ -39,7 +46,7 @@ impl Adapted {
 
     pub(crate) fn warnings(&self, site: &Site) -> Vec<String> {
         let service = &site.service;
-        let Some((_, handlers)) = self.find(site) else {
+        let Some(AdaptedSite { addresses, handlers, .. }) = self.find(site) else {
             let is_unchecked = site.features.has_directives;
             return Vec::from_iter(is_unchecked.then(|| format!("the directives of {service} were not checked, because `caddy adapt` does not show its site")));
         };
@@ -60,11 +67,16 @@ impl Adapted {
                 "the directives of {service} replace or skip its access log, so `deployinator hosts requests` misses its requests. Remove that directive to get the log back"
             ));
         }
+        if !items(addresses).filter_map(Value::as_str).any(includes_loopback) {
+            warnings.push(format!(
+                "the site of {service} does not listen on 127.0.0.1, so `setup` cannot find its certificate. Remove the directive `bind`, and restrict access with a firewall"
+            ));
+        }
         warnings
     }
 
-    /// The loggers of a site with directives, and the handlers that all its requests pass.
-    fn find(&self, site: &Site) -> Option<(&Value, Vec<&Value>)> {
+    /// Returns `None` for a site without directives.
+    fn find(&self, site: &Site) -> Option<AdaptedSite<'_>> {
         let domain =
             site.served_domains().next().filter(|_| site.features.has_directives)?.to_string();
         let servers = self.0["apps"]["http"]["servers"].as_object()?.values();
@@ -75,9 +87,20 @@ impl Adapted {
         };
         servers.filter(|server| !items(&server["listen"]).all(is_plain)).find_map(|server| {
             let route = items(&server["routes"]).find(is_site)?;
-            Some((&server["logs"]["logger_names"][&domain], unconditional_handlers(route)))
+            Some(AdaptedSite {
+                addresses: &server["listen"],
+                loggers: &server["logs"]["logger_names"][&domain],
+                handlers: unconditional_handlers(route),
+            })
         })
     }
+}
+
+/// Whether a listen address, in the form `[NETWORK/]HOST:PORT`, includes 127.0.0.1.
+fn includes_loopback(address: &str) -> bool {
+    let address = address.split_once('/').map_or(address, |(_, rest)| rest);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    ["", "0.0.0.0", "[::]", "127.0.0.1", "localhost"].contains(&host)
 }
 
 fn unconditional_handlers(route: &Value) -> Vec<&Value> {
@@ -106,4 +129,30 @@ fn is_our_proxy(handler: &Value) -> bool {
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bind_without_loopback_is_warned_of() {
+        let domains = ["shop.example.com"];
+        let site =
+            json!({ "service": "web", "domains": domains, "has_acme_root": false, "ports": [] });
+        let mut site: Site = serde_json::from_value(site).unwrap();
+        site.features.has_directives = true;
+        let warns = |listen: &[&str]| {
+            let server =
+                json!({ "listen": listen, "routes": [{ "match": [{ "host": domains }] }] });
+            let adapted = Adapted(json!({ "apps": { "http": { "servers": { "srv0": server } } } }));
+            adapted.warnings(&site).iter().any(|it| it.contains("`bind`"))
+        };
+
+        assert!(warns(&["10.0.0.1:443"]));
+        assert!(!warns(&["10.0.0.1:443", "127.0.0.1:443"]));
+        for address in [":443", "[::]:443", "tcp4/0.0.0.0:443"] {
+            assert!(!warns(&[address]), "{address}");
+        }
+    }
 }
