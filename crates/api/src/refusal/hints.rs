@@ -111,7 +111,7 @@ fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
              `deployinator remove {service} --host HOST`. Or give each host its own folders: set data = \"per-host\" in deployinator.toml"
         ),
         Rejection::DataMigratesPerHost { .. } => {
-            "remove migrate = \"host\" from the policy: after a move, it would migrate the same data again".to_owned()
+            "set migrate.per = \"fleet\" in the policy: after a move, the new host would otherwise migrate the same data again".to_owned()
         }
         Rejection::NoDataHost { .. } => {
             "first push a release with data = \"exclusive\" or \"one-host\" in deployinator.toml".to_owned()
