@@ -237,7 +237,7 @@ fn describe_end(response: &PreviewPushResponse, paint: Paint) -> String {
             paint.good("would complete, if every host stages it and becomes healthy")
         }
         PreviewEnd::Cut => {
-            paint.busy("too many hosts to preview in full; the rest follows the same pattern")
+            paint.busy("too many hosts to preview in full; a later gate may still hold the push")
         }
         PreviewEnd::Held if response.holds.iter().any(|hold| hold.name == "gate_approval") => {
             paint.busy("would wait there for approval")
