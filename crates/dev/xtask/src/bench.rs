@@ -18,9 +18,8 @@ const PACKAGES: [&str; 5] = ["agent", "bench", "cli", "demo", "supervisor"];
 const NOMAD_VERSION: &str = "1.11.3";
 
 /// Builds the binaries and execs the benchmark. Returns only on failure.
-pub(crate) fn bench(shell: &Shell, debug: bool, args: &[OsString]) -> Result<ExitCode> {
+pub(crate) fn bench(shell: &Shell, profile: &str, args: &[OsString]) -> Result<ExitCode> {
     eprintln!("cargo xtask bench: building; the first time takes minutes");
-    let profile = if debug { "dev" } else { build::DIST };
     let Some(binary) = build::executable(shell, &PACKAGES, profile, BENCH)? else {
         return Ok(ExitCode::FAILURE);
     };

@@ -105,6 +105,9 @@ enum Task {
         /// Build without optimisation: to work on the benchmarks themselves.
         #[arg(long)]
         debug: bool,
+        /// Measure the programs of `cargo install`, instead of those of the packages.
+        #[arg(long, conflicts_with = "debug")]
+        release: bool,
         /// Arguments for the benchmarks.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<OsString>,
@@ -142,8 +145,10 @@ fn main() -> ExitCode {
         Task::Conformance { args } => {
             Shell::new(true).and_then(|shell| conformance::conformance(&shell, &args))
         }
-        Task::Bench { debug, args } => {
-            Shell::new(true).and_then(|shell| bench::bench(&shell, debug, &args))
+        Task::Bench { debug, release, args } => {
+            let optimised = if release { "release" } else { build::DIST };
+            let profile = if debug { "dev" } else { optimised };
+            Shell::new(true).and_then(|shell| bench::bench(&shell, profile, &args))
         }
     };
     result.unwrap_or_else(|error| {
