@@ -10,7 +10,7 @@ use config::Settings;
 use model::ServiceName;
 
 use super::{RemovalError, delete};
-use crate::{data, sharing, writable};
+use crate::{data, sharing, transfer, writable};
 
 fn folders(state: &Path, service: &ServiceName) -> [PathBuf; 2] {
     [data::FOLDER, writable::HOMES].map(|parent| state.join(parent).join(service.as_str()))
@@ -38,9 +38,11 @@ pub(super) fn delete_unused(
         }
         let folder = with_real_parent(&folder);
         for entry in entries(&folder) {
-            if let Some((other, _)) =
-                used.iter().find(|(_, it)| it.starts_with(&entry) || entry.starts_with(it))
-            {
+            // The copy from before a restore stays as long as its folder.
+            let path = transfer::restored_folder(&entry).unwrap_or_else(|| entry.clone());
+            if let Some((other, _)) = used.iter().find(|(_, it)| {
+                it.starts_with(&entry) || it.starts_with(&path) || path.starts_with(it)
+            }) {
                 kept.push(format!("{} (used by {other})", entry.display()));
                 continue;
             }

@@ -13,7 +13,7 @@ mod restore;
 mod tests;
 mod unpack;
 
-pub(crate) use self::restore::finish_swaps;
+pub(crate) use self::restore::{finish_swaps, restored_folder};
 pub use self::{
     folder::{Folder, distinct, folders_with_partners},
     pack::{END_MARKER, measure, pack},

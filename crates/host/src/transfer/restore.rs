@@ -20,6 +20,8 @@ use super::{Folder, unpack::unpack};
 use crate::{clock, data, driver::World, state_file, writable::with_path};
 
 const JOURNALS: &str = "restores";
+/// Followed by `TIME-FOLDER`.
+const WORKSPACE_PREFIX: &str = ".deployinator-restore-";
 const NEW: &str = "new";
 const OLD: &str = "old";
 
@@ -96,7 +98,7 @@ impl Restore {
         }
         let current = folder.path.metadata().map_err(with_path(&folder.path))?;
         let name = folder.path.file_name().unwrap_or_default().to_string_lossy();
-        let name = format!(".deployinator-restore-{}-{name}", clock::wall().0);
+        let name = format!("{WORKSPACE_PREFIX}{}-{name}", clock::wall().0);
         let workspace = folder.path.with_file_name(name);
         // A failure deletes the workspace, so it must not be that of an earlier restore.
         if workspace.exists() {
@@ -164,8 +166,9 @@ impl Journal {
         for swap in &self.swaps {
             swap.finish().map_err(|error| {
                 io::Error::other(format!(
-                    "replace {}: {error}; the service stays stopped until that succeeds",
-                    swap.folder.display()
+                    "replace {}: {error}; the service stays stopped until that succeeds. \
+                     If it cannot, put the folders listed in {} in place by hand, then delete that file",
+                    swap.folder.display(), path.display()
                 ))
             })?;
         }
@@ -210,6 +213,13 @@ pub(crate) fn finish_swaps(state: &Path, service: &ServiceName) -> io::Result<()
         }
     }
     Ok(())
+}
+
+/// The folder that a workspace belongs to. Returns `None` for any other path.
+pub(crate) fn restored_folder(workspace: &Path) -> Option<PathBuf> {
+    let name = workspace.file_name()?.to_str()?;
+    let (_, folder) = name.strip_prefix(WORKSPACE_PREFIX)?.split_once('-')?;
+    Some(workspace.with_file_name(folder))
 }
 
 fn journals(state: &Path) -> io::Result<Vec<(PathBuf, Journal)>> {

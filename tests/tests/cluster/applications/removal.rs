@@ -164,7 +164,12 @@ async fn delete_data_finishes_an_interrupted_restore() -> Result<()> {
 
     run_ok(&fixture, &[0], "remove blog --yes --delete-data").await?;
     assert!(state.join("data/mailer/uploads/restored").exists());
+    assert!(workspace.join("old/photo").exists());
     run_ok(&fixture, &[0], "restart mailer --wait").await?;
+
+    declare(&fixture, 0, &[]).await?;
+    run_ok(&fixture, &[0], "remove blog mailer --yes --delete-data").await?;
+    assert!(!workspace.exists());
     Ok(())
 }
 
