@@ -23,30 +23,46 @@ pub fn adopt_orphans() -> io::Result<()> {
 /// All live descendants of this process.
 #[must_use]
 pub fn descendants() -> Vec<Pid> {
-    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    for pid in entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok()) {
-        if let Some(parent) = parent(pid) {
-            children.entry(parent).or_default().push(pid);
-        }
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let found = live_descendants(getpid().as_raw_nonzero().get(), pids.filter_map(Process::read));
+    found.into_iter().filter_map(Pid::from_raw).collect()
+}
+
+fn live_descendants(root: i32, processes: impl IntoIterator<Item = Process>) -> Vec<i32> {
+    let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
+    for process in processes {
+        children.entry(process.parent).or_default().push(process);
     }
+
     let mut found = Vec::new();
-    let mut pending = vec![getpid().as_raw_nonzero().get()];
+    let mut pending = vec![root];
     while let Some(pid) = pending.pop() {
-        let child_pids = children.remove(&pid).unwrap_or_default();
-        found.extend(child_pids.iter().copied().filter_map(Pid::from_raw));
-        pending.extend(child_pids);
+        for child in children.remove(&pid).unwrap_or_default() {
+            // A zombie keeps its children until its last thread has exited.
+            pending.push(child.pid);
+            if !child.is_zombie {
+                found.push(child.pid);
+            }
+        }
     }
     found
 }
 
-/// Reads the parent pid from `/proc/PID/stat`, two fields after the command name. Returns `None`
-/// for a zombie.
-fn parent(pid: i32) -> Option<i32> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
-    let state = fields.next()?;
-    (state != "Z").then(|| fields.next()?.parse().ok()).flatten()
+struct Process {
+    pid: i32,
+    parent: i32,
+    is_zombie: bool,
+}
+
+impl Process {
+    /// Reads the two fields after the command name in `/proc/PID/stat`.
+    fn read(pid: i32) -> Option<Self> {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
+        let is_zombie = fields.next()? == "Z";
+        Some(Self { pid, parent: fields.next()?.parse().ok()?, is_zombie })
+    }
 }
 
 /// Whether a process's working directory or one of its arguments is inside `dir`.
@@ -94,5 +110,18 @@ pub fn terminate_all() {
             signal = Signal::KILL;
         }
         std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn children_of_an_exiting_process_are_found() {
+        let agent = Process { pid: 3, parent: 2, is_zombie: true };
+        let keeper = Process { pid: 4, parent: 3, is_zombie: false };
+        let unrelated = Process { pid: 5, parent: 1, is_zombie: false };
+        assert_eq!(live_descendants(2, [agent, keeper, unrelated]), [4]);
     }
 }
