@@ -158,6 +158,17 @@ async fn stalled_reader_ends_the_save() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn undo_hint_names_every_service_of_the_folder() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, WORKER)?).await?;
+    let output = run_ok(&fixture, &[0], "data restore web --empty --yes").await?;
+    for command in ["stop web", "stop worker", "start web", "start worker"] {
+        assert!(output.contains(command), "{output}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn save_respects_admits_pushes_and_drains() -> Result<()> {
     let fixture = start(TestFleet::headless(1, WORKER)?).await?;
     let transfer = stalled_save(&fixture).await?;

@@ -76,10 +76,14 @@ impl Location {
 
     /// The services that share the folders, for messages.
     pub(super) fn services(&self) -> String {
+        join(self.service_names())
+    }
+
+    pub(super) fn service_names(&self) -> &[String] {
         if self.listing.services.is_empty() {
-            return self.target.service.clone();
+            return std::slice::from_ref(&self.target.service);
         }
-        join(&self.listing.services)
+        &self.listing.services
     }
 
     /// The approximate size of an archive, or 0 if measuring takes too long.

@@ -12,6 +12,7 @@ use std::{
 use api::{DATA_CHUNK_BYTES, Exit, v1::ServiceStatus};
 use config::Definition;
 use model::{HostId, Release};
+use provision::join;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
@@ -61,10 +62,13 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
 
     let mut done = target.done("data restore", format!("restored {subject} with {content}"));
     if !kept.is_empty() {
-        let name = &service.service;
+        let names = target.service_names();
+        let stop =
+            join(names.iter().map(|it| format!("`deployinator stop {it} --reason WHY --wait`")));
+        let start = join(names.iter().map(|it| format!("`deployinator start {it}`")));
         done.details.extend(kept);
         done = done.line(format!(
-            "to undo: `deployinator stop {name} --reason WHY --wait`, swap the folders back on {}, and `deployinator start {name}`",
+            "to undo: {stop}; swap the folders back on {}; then {start}",
             target.host
         ));
     }
