@@ -79,9 +79,12 @@ async fn execute(
     let mut done = Done::plain("remove").line(format!("removed {}", plan.subject()));
     done.services.clone_from(&args.services);
     let mut kept = delete(context, plan, &by).await?;
-    if args.delete_data && args.services.len() > 1 && !kept.is_empty() {
-        // A host keeps a shared folder until the data of the other services is deleted, so run a
-        // second pass.
+    // A host keeps a shared folder while another service links to it. Such links can form a chain,
+    // and each pass deletes at least its last link.
+    for _ in 1..args.services.len() {
+        if !args.delete_data || kept.is_empty() {
+            break;
+        }
         kept = delete(context, plan, &by).await?;
     }
     done.details.extend(kept.iter().map(|it| format!("{} keeps {}", it.host, join(&it.kept))));

@@ -77,10 +77,24 @@ fn folders_of_removed_services(settings: &Settings, service: &ServiceName) -> Ve
     let state = &settings.agent.state_dir;
     let own = state.join(data::FOLDER).join(service.as_str());
     let describe = |link: PathBuf| {
-        let target = link.read_link().ok().filter(|target| target.exists())?;
-        let holder = sharing::holder_of(state, &target)?;
-        (holder != *service && !settings.services.contains_key(&holder))
-            .then(|| format!("{} (until the data of {holder} is deleted)", target.display()))
+        let next = |path: &PathBuf| data::link_to_other_service(state, path);
+        let chain: Vec<_> =
+            std::iter::successors(next(&link), next).take(data::MAX_LINKS).collect();
+        let target = chain.last().filter(|target| target.exists())?;
+
+        let mut holders = Vec::new();
+        for path in &chain {
+            let holder = sharing::holder_of(state, path)?;
+            if holder == *service || settings.services.contains_key(&holder) {
+                return None;
+            }
+            holders.push(holder.to_string());
+        }
+        Some(format!(
+            "{} (until a later --delete-data for {})",
+            target.display(),
+            holders.join(" and ")
+        ))
     };
     entries(&own).into_iter().chain(entries(&own.join(data::SHARED))).filter_map(describe).collect()
 }

@@ -175,6 +175,26 @@ async fn delete_data_finishes_an_interrupted_restore() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn delete_data_follows_a_chain_of_links() -> Result<()> {
+    let fixture = set_up(1).await?;
+    let data = fixture.fleet.agents[0].state.join("data");
+    declare(&fixture, 0, &["news", "store"]).await?;
+    // A service that replaces `blog` links to the link of its partner.
+    for name in ["news", "store"] {
+        fs::create_dir_all(data.join(name))?;
+        symlink(data.join("mailer/uploads"), data.join(name).join("uploads"))?;
+    }
+    declare(&fixture, 0, &[]).await?;
+
+    let kept = "blog/uploads (until a later --delete-data for mailer and blog)";
+    expect_exit(&fixture, &[], 0, "remove news --yes --delete-data", (0, kept)).await?;
+    run_ok(&fixture, &[0], "remove blog mailer store --yes --delete-data").await?;
+    assert!(!data.join("blog").exists());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn delete_data_keeps_the_folder_of_a_stopped_partner() -> Result<()> {
     let fixture = set_up(1).await?;
     let data = fixture.fleet.agents[0].state.join("data");
