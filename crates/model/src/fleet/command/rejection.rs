@@ -57,7 +57,7 @@ pub enum Rejection {
     #[error("{host} has the migration lock of {service}")]
     MigrationLockHeld { host: HostId, service: ServiceName },
     #[error(
-        "[schema], downtime and a shared database need one migration for the fleet, but {service} has migrate.per = \"host\""
+        "{service} needs migrate.per = \"fleet\", because it uses [schema] or downtime, or shares its database with another service"
     )]
     MigratesPerHost { service: ServiceName },
     #[error("a migration of {service} is running")]
