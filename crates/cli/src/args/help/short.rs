@@ -9,8 +9,8 @@ const DAILY_COMMANDS: &str =
     "push status logs history rollback restart run secrets watch ui init setup";
 
 /// The options that remain, in this order, if a command has more than [`FEW_OPTIONS`].
-const DAILY_OPTIONS: &str = "wait follow to domain job lost keep role key since grep tail host all \
-    service stage urgent downtime detach delete-data backup migration if-needed dry-run";
+const DAILY_OPTIONS: &str = "wait follow to from domain job lost keep role key since grep tail \
+    host all service stage urgent downtime detach delete-data backup migration if-needed dry-run";
 const FEW_OPTIONS: usize = 5;
 
 /// Returns a parser whose help is short. It accepts the same arguments as the full one.
