@@ -55,8 +55,10 @@ async fn push(fixture: &TestFleet) -> Result<String> {
 /// Sets the services that a host has besides `web`, and waits until the fleet knows.
 async fn declare(fixture: &TestFleet, host: usize, services: &[&str]) -> Result<()> {
     let file = &fixture.fleet.agents[host].config;
-    let mut text =
-        fs::read_to_string(file)?.replace("[service.blog]", "").replace("[service.mailer]", "");
+    let mut text = fs::read_to_string(file)?;
+    for name in ["blog", "mailer", "news", "store"] {
+        text = text.replace(&format!("[service.{name}]"), "");
+    }
     text.extend(services.iter().map(|name| format!("\n[service.{name}]")));
     fs::write(file, text)?;
     fixture.fleet.signal(host, Signal::HUP)?;
@@ -178,7 +180,7 @@ async fn delete_data_finishes_an_interrupted_restore() -> Result<()> {
 async fn delete_data_follows_a_chain_of_links() -> Result<()> {
     let fixture = set_up(1).await?;
     let data = fixture.fleet.agents[0].state.join("data");
-    declare(&fixture, 0, &["news", "store"]).await?;
+    declare(&fixture, 0, &["mailer", "news", "store"]).await?;
     // A service that replaces `blog` links to the link of its partner.
     for name in ["news", "store"] {
         fs::create_dir_all(data.join(name))?;
