@@ -7,7 +7,7 @@
 //!
 //! Out of scope: choosing the members, forwarding to the leader, and TLS. A node with a lost or
 //! corrupt file is replaced under a new id, never repaired, because it may have lost a vote or an
-//! acknowledged entry.
+//! acknowledged entry. For a node that returns with an earlier copy of its file, see `old_disks.rs`.
 //!
 //! # Why an alpha of openraft
 //!
@@ -55,6 +55,7 @@ mod machine;
 mod members;
 mod network;
 mod node;
+mod old_disks;
 mod options;
 mod parts;
 mod peers;

@@ -3,6 +3,7 @@
 use std::{error::Error, future::Future, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use model::Revision;
 use openraft::{
     RPCTypes, RaftNetworkFactory, RaftNetworkV2,
     errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
@@ -19,8 +20,8 @@ use crate::{
     peers::{CallError, Peers},
     types::{NodeInfo, Types, Vote},
     wire::{
-        Append, InstallSnapshot, Message, PART_BYTES, PartAnswer, PreVote, RequestVote,
-        SnapshotAnswer, SnapshotPart, TransferLeader,
+        Append, AppendAnswer, InstallSnapshot, Message, PART_BYTES, PartAnswer, PreVote,
+        RequestVote, SnapshotAnswer, SnapshotPart, TransferLeader,
     },
 };
 
@@ -106,7 +107,15 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Connection<M> {
         // Ignore openraft's timeout of three quarters of a heartbeat, which a slow disk could miss
         // on every retry. openraft times out heartbeats separately.
         let limit = self.peers.timers().election_min;
-        self.call(RPCTypes::AppendEntries, &Append::from(rpc), limit).await.map(Into::into)
+        let reversions = &self.peers.reversions;
+        let previous = rpc.prev_log_id.as_ref().map(|id| Revision(id.index()));
+        let had_previous = previous.is_some_and(|it| reversions.has_acknowledged(&self.target, it));
+
+        let answer = self.call(RPCTypes::AppendEntries, &Append::from(rpc), limit).await?;
+        if had_previous && matches!(answer, AppendAnswer::Conflict) {
+            reversions.record(&self.target);
+        }
+        Ok(answer.into())
     }
 
     async fn vote(

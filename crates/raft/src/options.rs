@@ -136,6 +136,9 @@ pub(crate) fn config(options: &Options) -> Result<Config, String> {
         // that followers committed. If it resumed in the same term, it would silently reuse
         // their log ids for different entries.
         enable_leader_restore: Some(false),
+        // A member may return with an older disk. It votes whether or not this is set, but without
+        // it, the leader never sends the lost entries again. See `old_disks`.
+        allow_log_reversion: Some(true),
         ..Config::default()
     };
     config.validate().map_err(|error| error.to_string())

@@ -15,6 +15,7 @@ use tonic::Status;
 
 use crate::{
     NodeId, RaftStatus, Timers,
+    old_disks::Reversions,
     silence::Silence,
     transport::{Transport, TransportError},
     wire::{Message, VERSION},
@@ -42,6 +43,7 @@ pub(crate) struct Peers {
     timers: Timers,
     table: Mutex<PeerTable>,
     silence: Silence,
+    pub(crate) reversions: Reversions,
 }
 
 #[derive(Default)]
@@ -69,6 +71,7 @@ impl Peers {
             timers,
             table: Mutex::default(),
             silence: Silence::default(),
+            reversions: Reversions::default(),
         }
     }
 
@@ -88,6 +91,7 @@ impl Peers {
     /// Updates the quorum contact and the members' addresses from a new status.
     pub(crate) fn update(&self, status: &RaftStatus) {
         self.silence.update(status, Instant::now());
+        self.reversions.update(status);
         self.set_members(&status.members());
         if status.voters.len() > 1 {
             self.table().compared = None;

@@ -1,6 +1,6 @@
 //! The server side of peer RPCs: validates each envelope, and passes its message to openraft.
 
-use std::sync::Weak;
+use std::sync::{Weak, atomic::Ordering};
 
 use api::v1::{
     PeerRequest, PeerResponse,
@@ -81,6 +81,9 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
     match request.kind.as_str() {
         Append::<M::Command>::KIND => {
             let append = read::<Append<M::Command>>(&request)?.into();
+            if node.is_contradicted_by(&append) {
+                return Err(diverged(node, &request));
+            }
             let response =
                 raft.append_entries(append).await.map_err(|error| stopped(node, &error))?;
             let response = AppendAnswer::from(response);
@@ -145,6 +148,7 @@ async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Resul
         .await
         .map_err(|error| stopped(node, &error))?;
     tracing::info!(peer = %request.from, revision, "received a snapshot");
+    node.has_diverged.store(false, Ordering::Relaxed);
     node.contact.record();
     encode_answer(&SnapshotAnswer { vote: response.vote.into() })
 }
@@ -166,6 +170,14 @@ fn receive_part<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<Ve
     let appended = node.parts.append(&info, offset_bytes, &request.state);
     let buffered_bytes = appended.map_err(|error| refusal(request, &error))?;
     encode_answer(&PartAnswer { held_bytes: buffered_bytes, deposed_by: None })
+}
+
+fn diverged<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Status {
+    const CAUSE: &str = "this member has committed entries that the leader lacks, as after a restore of disks from snapshots";
+    if !node.has_diverged.swap(true, Ordering::Relaxed) {
+        tracing::error!(leader = %request.from, "{CAUSE}; see `deployinator status`");
+    }
+    Status::failed_precondition(CAUSE)
 }
 
 fn stopped<M: Machine>(node: &Inner<M>, error: &dyn std::fmt::Display) -> Status {

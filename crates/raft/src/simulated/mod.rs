@@ -13,7 +13,8 @@
 //! - all nodes apply the same command at each log index;
 //! - an acknowledged command is applied exactly once, and a rejected one never;
 //! - the clients' history is linearizable;
-//! - once the faults stop, every node restarts and the group makes progress.
+//! - once the faults stop, every node restarts, the group makes progress, and every member's log
+//!   reaches the leader's.
 //!
 //! During a run, this crate must use only tokio's clock and must not start threads; otherwise
 //! `same_seed_produces_same_run` fails.
@@ -26,6 +27,7 @@ mod faults;
 mod history;
 mod journal;
 mod net;
+mod old_disks;
 mod rng;
 mod seeded;
 mod watch;
@@ -84,6 +86,7 @@ async fn run(world: &World) -> Result<(), String> {
     let mut tasks: Vec<_> =
         (0..CLIENTS).map(|_| Runtime::spawn(clients::client(world.clone(), until))).collect();
     tasks.push(Runtime::spawn(faults::inject(world.clone(), until)));
+    tasks.push(Runtime::spawn(old_disks::inject(world.clone(), until)));
     for task in tasks {
         task.await.map_err(|error| error.to_string())?;
     }
@@ -94,7 +97,7 @@ async fn run(world: &World) -> Result<(), String> {
     }
 }
 
-/// Clears all faults, waits until the group commits again and its voters converge, and returns the
+/// Clears all faults, waits until the group commits again and its members converge, and returns the
 /// final list.
 async fn settle(world: &World) -> Result<Vec<u64>, String> {
     // Let pending restarts and disk slowdowns finish.
@@ -137,37 +140,37 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
     wait_for_convergence(world, &leader, deadline).await
 }
 
-/// Waits until all voters have caught up with the leader's state.
+/// Waits until all members have caught up with the leader's state.
 async fn wait_for_convergence(
     world: &World,
     leader: &RunningNode,
     deadline: Instant,
 ) -> Result<Vec<u64>, String> {
     let state = leader.node.state().borrow().clone();
-    let voters = leader.node.status().borrow().voters.clone();
+    let members = leader.node.status().borrow().members();
     world.running_nodes().iter().for_each(|running| world.check_running(running));
-    for voter in
-        world.running_nodes().into_iter().filter(|running| voters.contains_key(&running.name))
+    for member in
+        world.running_nodes().into_iter().filter(|running| members.contains_key(&running.name))
     {
-        let mut voter_state = voter.node.state();
+        let mut member_state = member.node.state();
         let remaining = deadline.saturating_duration_since(Instant::now());
         let reached = timeout(
             remaining,
-            voter_state.wait_for(|voter_state| voter_state.newest >= state.newest),
+            member_state.wait_for(|member_state| member_state.newest >= state.newest),
         )
         .await;
-        let Ok(Ok(voter_state)) = reached else {
+        let Ok(Ok(member_state)) = reached else {
             return Err(format!(
                 "{} has not caught up with {}: {}",
-                voter.name,
+                member.name,
                 leader.name,
                 describe_nodes(world)
             ));
         };
-        if !voter_state.entries.starts_with(&state.entries) {
+        if !member_state.entries.starts_with(&state.entries) {
             return Err(format!(
                 "{} has {:?}, {} has {:?}",
-                voter.name, voter_state.entries, leader.name, state.entries
+                member.name, member_state.entries, leader.name, state.entries
             ));
         }
     }
@@ -242,6 +245,9 @@ fn history_is_linearizable_under_random_faults() {
         let all = all.into_iter().chain([
             "changes of voters",
             "handed over",
+            "restored leaders",
+            "restored voters",
+            "restored learners",
             "snapshot",
             "pre_vote",
             "vote",

@@ -54,6 +54,7 @@ struct Host {
     flush_ms: Arc<Mutex<(u64, u64)>>,
     epoch: Epoch,
     running: Option<RunningNode>,
+    stays_off: bool,
 }
 
 #[derive(Clone)]
@@ -97,6 +98,7 @@ impl World {
             flush_ms: Arc::new(Mutex::new(FAST_FLUSH_MS)),
             epoch: 0,
             running: None,
+            stays_off: false,
         };
         let hosts = names().into_iter().map(|name| (name, host())).collect();
         let net = Net::new(rng.clone());
@@ -110,7 +112,7 @@ impl World {
         let (disk, flush_ms, epoch) = {
             let mut hosts = self.hosts.lock().unwrap();
             let host = hosts.get_mut(name).unwrap();
-            if host.running.is_some() {
+            if host.running.is_some() || host.stays_off {
                 return;
             }
             host.epoch += 1;
@@ -159,6 +161,24 @@ impl World {
         drop(Runtime::spawn(async move { running.node.halt().await }));
     }
 
+    /// Cuts a host's power and ignores its restarts, or allows them again.
+    pub(super) fn keep_off(&self, name: &NodeId, stays_off: bool) {
+        self.hosts.lock().unwrap().get_mut(name).unwrap().stays_off = stays_off;
+        if stays_off {
+            self.crash(name, true);
+        }
+    }
+
+    pub(super) fn copy_disk(&self, name: &NodeId) -> Disk {
+        self.log(format!("the disk of {name} is copied"));
+        self.hosts.lock().unwrap()[name].disk.after_power_loss()
+    }
+
+    pub(super) fn replace_disk(&self, name: &NodeId, disk: Disk) {
+        self.log(format!("{name} gets the copy of its disk"));
+        self.hosts.lock().unwrap().get_mut(name).unwrap().disk = disk;
+    }
+
     /// Sets the range of a disk's flush latency.
     pub(super) fn set_flush_latency(&self, name: &NodeId, millis: (u64, u64)) {
         *self.hosts.lock().unwrap()[name].flush_ms.lock().unwrap() = millis;
@@ -180,6 +200,9 @@ impl World {
 
     /// Records a violation if the node has stopped unexpectedly.
     pub(super) fn check_running(&self, running: &RunningNode) {
+        if running.node.has_diverged() {
+            record_violation(format!("{} has refused a leader's log", running.name));
+        }
         let status = running.node.status().borrow().clone();
         if status.role == Role::Stopped {
             record_violation(format!(
