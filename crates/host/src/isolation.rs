@@ -12,7 +12,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use config::Settings;
+use config::{Settings, Store};
 use dirstore::isolation::{Isolation, deny};
 use model::{ReleaseId, ServiceName};
 use supervisor::account;
@@ -51,9 +51,13 @@ fn set_acls(settings: &Settings, starting: Option<(&ServiceName, &ReleaseId)>) -
         || folders.iter().any(|(service, _)| !settings.services.contains_key(service));
     let access = Access::read(settings, &store, starting, has_several);
 
+    let all: BTreeSet<u32> = access.accounts.values().copied().collect();
+    let is_nix = matches!(settings.store, Store::Nix(_));
     let mut allowed: BTreeMap<PathBuf, BTreeSet<u32>> = BTreeMap::new();
     for (release, root) in entries::<ReleaseId>(&releases) {
-        allowed.insert(root, access.release_readers(&release));
+        // Any store path can be a dependency. This also removes the denials of older agents.
+        let readers = if is_nix { all.clone() } else { access.release_readers(&release) };
+        allowed.insert(root, readers);
     }
     for (service, folder) in folders {
         let mut readers = access.folder_readers(&service);
@@ -73,8 +77,7 @@ fn set_acls(settings: &Settings, starting: Option<(&ServiceName, &ReleaseId)>) -
             }
         }
     }
-    let all: BTreeSet<u32> = access.accounts.values().copied().collect();
-    let mut result = store.set_default(&all);
+    let mut result = if is_nix { Ok(()) } else { store.set_default(&all) };
     for (path, users) in allowed {
         if let Err(error) = deny(&path, &(&all - &users))
             && error.kind() != io::ErrorKind::NotFound
@@ -174,4 +177,43 @@ fn entries<T: std::str::FromStr>(dir: &Path) -> impl Iterator<Item = (T, PathBuf
             entry.path().canonicalize().ok().filter(|it| it.is_dir())?,
         ))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The size of an ACL with only the entries for owner, group, mask and others.
+    const PLAIN_ACL_BYTES: usize = 4 + 4 * 8;
+
+    fn names_a_user(path: &Path) -> bool {
+        rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0; 4096])
+            .is_ok_and(|bytes| bytes > PLAIN_ACL_BYTES)
+    }
+
+    #[test]
+    fn store_paths_are_open_to_every_service() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = dir.path().join("store");
+        let [fresh, denied] =
+            ["libc", "erlang"].map(|name| store.join(format!("{}-{name}", "0".repeat(32))));
+        fs::create_dir_all(&fresh).unwrap();
+        fs::create_dir_all(&denied).unwrap();
+        deny(&denied, &BTreeSet::from([1])).unwrap();
+        assert!(names_a_user(&denied));
+
+        let text = format!(
+            "agent.state_dir = {:?}
+            store = {{ kind = 'nix', store_dir = {store:?} }}
+            service.web.user = 'nobody'
+            service.worker.user = 'daemon'",
+            dir.path()
+        );
+        let sources =
+            [("1.toml".to_owned(), config::EXAMPLE.to_owned()), ("2.toml".to_owned(), text)];
+        set_acls(&config::parse("test", &sources).unwrap(), None).unwrap();
+
+        assert!(!names_a_user(&fresh));
+        assert!(!names_a_user(&denied));
+    }
 }
