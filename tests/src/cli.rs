@@ -17,13 +17,14 @@ pub async fn run_cli(
     run_cli_with(fixture, &[], hosts, arguments).await
 }
 
-/// Like [`run_cli`], with extra environment variables, such as the caller's credentials.
-pub async fn run_cli_with(
+/// Like [`run_cli`], with extra environment variables, such as the caller's credentials. The
+/// future does not borrow the fleet, so a test can inject faults while the command runs.
+pub fn run_cli_with(
     fixture: &TestFleet,
     environment: &[(String, String)],
     hosts: &[usize],
     arguments: &str,
-) -> Result<(i32, String)> {
+) -> impl Future<Output = Result<(i32, String)>> + use<> {
     let mut command = fixture.fleet.cli();
     demo::cloud::clear_aws_env(&mut command);
     let mut command = tokio::process::Command::from(command);
@@ -32,6 +33,13 @@ pub async fn run_cli_with(
         hosts.iter().map(|number| fixture.fleet.agents[*number].address.to_string()).collect();
     command.env("DEPLOYINATOR_AGENTS", agents.join(",")).env("USER", "ann");
     command.args(arguments.split(' ')).stdin(Stdio::null()).kill_on_drop(true);
+    run_to_end(command, arguments.to_owned())
+}
+
+async fn run_to_end(
+    mut command: tokio::process::Command,
+    arguments: String,
+) -> Result<(i32, String)> {
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
     let output = output.with_context(|| format!("waited until `{arguments}` exited"))??;
     let text = format!(

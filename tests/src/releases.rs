@@ -60,6 +60,10 @@ macro_rules! release_modules {
         $crate::release_modules!($older $last from level 5: $($name),+);
     };
     ($older:tt $last:tt from level 5: $($name:ident),+) => {
+        $crate::release_modules!(@module $older fifth FIFTH $($name),+);
+        $crate::release_modules!($older $last from level 6: $($name),+);
+    };
+    ($older:tt $last:tt from level 6: $($name:ident),+) => {
         $crate::release_modules!(@module $last last LAST $($name),+);
     };
 }

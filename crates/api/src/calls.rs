@@ -137,6 +137,7 @@ table! {
     Start                  Operator  Leader         Idempotent  false   5
     AdmitHost              Operator  Leader         Idempotent  false   5
     RemoveHost             Operator  Leader         Idempotent  true    5
+    MarkHostLost           Operator  Leader         Idempotent  true    5
     RemoveService          Admin     Leader         Idempotent  false   5
     ClusterBootstrap       Admin     Receiver       Idempotent  true    5
     ClusterBackup          Admin     LeaderOrStale  ReadOnly    false   60
@@ -217,6 +218,7 @@ macro_rules! operations {
             start ServiceRequest Start,
             admit_host HostRequest AdmitHost,
             remove_host RemoveHostRequest RemoveHost,
+            mark_host_lost MarkHostLostRequest MarkHostLost,
             remove_service RemoveServiceRequest RemoveService,
             cluster_choose ClusterChooseRequest ClusterChoose,
             require_tls RequireTlsRequest RequireTls,

@@ -2,9 +2,14 @@
 
 use std::fmt;
 
+use model::fleet::Operator;
+
 use crate::{
     Call,
-    v1::{Availability, Hold, HostPhase, HostStatus, Notice, RolloutWord, ServiceStatus},
+    v1::{
+        Availability, Hold, HostPhase, HostStatus, Notice, RolloutWord, ServiceStatus,
+        StatusResponse,
+    },
 };
 
 /// A service's overall health.
@@ -53,17 +58,38 @@ impl Condition {
     }
 }
 
+/// The prefixes must not change: notices are passed on as plain text, also between versions.
 impl Notice {
-    /// The prefix of a host's notice about a full disk. It must not change: notices are passed on
-    /// as plain text, also between versions, and are recognised by this prefix.
+    /// The prefix of a host's notice about a full disk.
     pub const FULL_DISK: &str = "has a full disk";
-    /// The prefix of a notice about a quarantined or unrecorded release. It must not change either.
+    /// The prefix of a notice about a quarantined or unrecorded release.
     pub const WRONG_RELEASE: &str = "serves a wrong release";
+    /// The prefix of a notice about a reachable voter or learner whose log stays behind.
+    pub const LAGGING: &str = "stays behind the cluster's log";
+    /// The prefix of a notice about a host that is back after `recover --lost`.
+    pub const RETURNED: &str = "was removed as lost, but is running";
+    /// The prefix of a notice about a site whose front hosts forward to no running host.
+    pub const NO_VISITORS: &str = "gets no visitors";
 
     /// Whether this notice makes `status --check` fail.
     #[must_use]
     pub fn is_alarming(&self) -> bool {
-        self.text.starts_with(Self::FULL_DISK) || self.text.starts_with(Self::WRONG_RELEASE)
+        let prefixes = [
+            Self::FULL_DISK,
+            Self::WRONG_RELEASE,
+            Self::LAGGING,
+            Self::RETURNED,
+            Self::NO_VISITORS,
+        ];
+        prefixes.iter().any(|prefix| self.text.starts_with(prefix))
+    }
+}
+
+impl StatusResponse {
+    /// The hosts that have a notice with this prefix.
+    pub fn hosts_with_notice<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
+        let notices = self.notices.iter().filter(move |it| it.text.starts_with(prefix));
+        notices.flat_map(|notice| &notice.hosts)
     }
 }
 
@@ -104,11 +130,12 @@ impl ServiceStatus {
         // A host that is still fetching its first release counts as expected only if no other host
         // serves.
         let none_serves = self.completed.is_some() && !self.hosts.iter().any(HostStatus::serves);
+        let is_deserted = none_serves && !self.hosts.iter().any(HostStatus::is_included);
         let should_serve = |host: &&HostStatus| {
             let has_release = host.current.is_some()
                 || (self.completed.is_some() && (host.counted || host.last_failure.is_some()));
             let is_due = has_release || none_serves || self.awaits_grant_for(host);
-            is_due && host.is_included()
+            (is_due && host.is_included()) || (is_deserted && host.has_dead_transfer())
         };
         let hosts: Vec<&HostStatus> = self.hosts.iter().filter(should_serve).collect();
         let serving = hosts.iter().filter(|host| host.serves()).count();
@@ -196,7 +223,14 @@ impl HostStatus {
     /// Whether the host is drained only until a save or restore ends.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
-        self.parked.as_ref().is_some_and(|by| by.name == model::fleet::Operator::DATA_TRANSFER)
+        self.parked.as_ref().is_some_and(|by| by.name == Operator::DATA_TRANSFER)
+    }
+
+    /// Whether the host stays drained for a transfer that its agent or the log has not survived.
+    fn has_dead_transfer(&self) -> bool {
+        let is_lost = self.parked.as_ref().is_some_and(|by| by.name == Operator::LOST_TRANSFER);
+        let is_dead = is_lost || (self.is_transferring() && self.silent_ms.is_some());
+        is_dead && !self.stands_by && self.excluded.is_none()
     }
 
     /// Whether the service is healthy on this host, but its balancer sends it no requests. The
@@ -239,7 +273,9 @@ impl HostStatus {
         let is_progressing = |phase| !matches!(phase, HostPhase::Granted | HostPhase::Stuck);
         // If the host does not return from a system change, `@system` raises the alarm.
         let may_be_silent = self.change.as_ref().is_some_and(|change| change.for_system);
-        self.phase().is_some_and(is_progressing) && (self.silent_ms.is_none() || may_be_silent)
+        self.phase().is_some_and(is_progressing)
+            && !self.has_dead_transfer()
+            && (self.silent_ms.is_none() || may_be_silent)
     }
 }
 
@@ -257,6 +293,11 @@ mod tests {
             ..Default::default()
         };
         let serving = HostStatus { availability: Availability::In.into(), ..out.clone() };
+        let drained_by = |name| HostStatus {
+            parked: Some(Operator::new(name, "").into()),
+            change: change(HostPhase::Parked),
+            ..out.clone()
+        };
         match state {
             "in" => serving,
             "looping" => HostStatus {
@@ -272,6 +313,9 @@ mod tests {
             "changing" => HostStatus { change: change(HostPhase::Probing), ..out },
             "stuck" => HostStatus { change: change(HostPhase::Stuck), ..out },
             "drained" => HostStatus { parked: Some(v1::Operator::default()), ..out },
+            "saving" => drained_by(Operator::DATA_TRANSFER),
+            "saving-silent" => HostStatus { silent_ms: Some(9_000), ..host("saving") },
+            "interrupted" => drained_by(Operator::LOST_TRANSFER),
             "new" => HostStatus { current: None, ..out },
             _ => out,
         }
@@ -299,6 +343,10 @@ mod tests {
             ("in changing drained new", "OK, 1 of 2 in service"),
             ("changing", "OK, 0 of 1 in service"),
             ("drained", "OK, 0 of 0 in service"),
+            ("saving", "OK, 0 of 0 in service"),
+            ("saving-silent", "DOWN, 0 of 1 in service"),
+            ("interrupted", "DOWN, 0 of 1 in service"),
+            ("in interrupted", "OK, 1 of 1 in service"),
             ("new new", "DOWN, 0 of 2 in service"),
             ("", "DOWN, 0 of 0 in service"),
             ("partly out", "DEGRADED, 0 of 2 in service (2 instances still serve)"),

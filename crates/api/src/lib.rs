@@ -40,7 +40,7 @@ pub mod warrant;
 pub use calls::Call;
 pub use client::{
     AUTHENTICATION_HINT, Address, Attempt, Client, ClientError, DEFAULT_PORT, DataStream, Events,
-    InvalidAddress, Logs, RunOutput, Step, Timeouts, WaitNotice, Watch,
+    InvalidAddress, Logs, Patience, RunOutput, Step, Timeouts, WaitNotice, Watch,
 };
 pub use condition::{Capacity, Condition};
 pub use convert::{

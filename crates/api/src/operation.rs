@@ -123,6 +123,8 @@ impl Operation {
             Self::Start(it) => (&it.service, format!("start {}", it.service)),
             Self::DrainServices(it) => return (None, format!("drain {}", it.host)),
             Self::RaiseLevel(_) => return (Some(SYSTEM), "raise the fleet level".into()),
+            Self::MarkHostLost(it) if it.undo => return (None, format!("take {} back", it.host)),
+            Self::MarkHostLost(it) => return (None, format!("mark {} as lost", it.host)),
             Self::RemoveHost(it) => return (None, format!("remove host {}", it.host)),
             Self::AddBan(it) => return (None, format!("ban {}", subject(it))),
             Self::LiftBan(it) => return (None, format!("lift the ban of {}", subject(it))),
@@ -176,7 +178,10 @@ impl TryFrom<Operation> for Mutation {
             Operation::Sign(it) => sign(it),
             Operation::GrantSecrets(it) => it.try_into(),
             Operation::SetPolicy(it) => {
-                let by = parse_policy_operator(it.by, it.policy.as_ref())?;
+                let mut by = parse_policy_operator(it.by, it.policy.as_ref())?;
+                if let Some(expected) = it.expected {
+                    by.expected_policy = Some(Box::new(expected.try_into()?));
+                }
                 service_mutation_by(
                     &it.service,
                     by,
@@ -209,6 +214,10 @@ impl TryFrom<Operation> for Mutation {
             Operation::RemoveHost(it) => {
                 let host = parse_id("host", &it.host)?;
                 Ok(Self::Depart { host, evidence: Evidence::Removed(parse_operator(it.by)?) })
+            }
+            Operation::MarkHostLost(it) => {
+                let host = parse_id("host", &it.host)?;
+                Ok(Self::SetLost { host, is_lost: !it.undo, by: parse_operator(it.by)? })
             }
             Operation::AddBan(it) => {
                 Ok(Self::Ban { ban: parse_ban(it.subject)?, by: parse_operator(it.by)? })

@@ -26,6 +26,10 @@ pub const RESULT_UNKNOWN_KEY: &str = "deployinator-unsure";
 /// Metadata key of the address of an agent that accepts the call without a signature.
 pub const REDIRECT_KEY: &str = "deployinator-ask";
 
+const NO_QUORUM: &str = "no quorum";
+/// Starts the refusal of a change that found no leader and no majority.
+pub const NO_MAJORITY: &str = "no majority of the voters is reachable";
+
 /// The message is sent in a header. Clients accept 16 KiB of headers, and percent-encoding triples
 /// each non-ASCII byte.
 const TEXT_LIMIT_BYTES: usize = 4096;
@@ -54,6 +58,12 @@ pub fn status(code: Code, exit: Exit, text: impl Into<String>, next: Option<&str
     status
 }
 
+/// The advice for a host that runs although `recover --lost` has removed it.
+#[must_use]
+pub fn lost_host_hint(host: &str) -> String {
+    format!("power it off; or if you trust it, take it back: `deployinator recover USER@{host}`")
+}
+
 /// The suggested next step when no majority of the voters is reachable.
 #[must_use]
 pub fn no_quorum_hint(missing: &[String]) -> String {
@@ -71,8 +81,14 @@ pub fn no_quorum_hint(missing: &[String]) -> String {
 /// No majority of the voters is reachable: `UNAVAILABLE`, exit code 69.
 #[must_use]
 pub fn no_quorum(stale: &Stale) -> Status {
-    let text = format!("no quorum: {}", stale.reason);
+    let text = format!("{NO_QUORUM}: {}", stale.reason);
     status(Code::Unavailable, Exit::Unavailable, text, Some(&stale.hint()))
+}
+
+/// Whether a refusal with exit code 69 is due to a missing leader. Released agents say so only in
+/// its text.
+pub(crate) fn is_leaderless(reason: &str) -> bool {
+    reason.contains(NO_QUORUM) || reason.contains(NO_MAJORITY)
 }
 
 /// The agent has not replicated the requested rollout yet: `OUT_OF_RANGE`, exit code 69.

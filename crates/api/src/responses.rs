@@ -4,7 +4,7 @@ use std::fmt;
 
 use model::{
     Fence, Policy, RolloutId,
-    fleet::{Caller, Operator, Provenance},
+    fleet::{Caller, Operator, Provenance, since},
 };
 use serde::{Serialize, Serializer};
 
@@ -28,6 +28,27 @@ impl Stale {
     /// versions rely on both.
     const OUTDATED: &str = "the only voter has stopped leading";
 
+    /// Starts the reason if a majority responds. Clients of other versions rely on it.
+    const ELECTION: &str = "no leader is known; an election may be in progress";
+
+    /// There is no leader, and these of the cluster's `voters` do not respond.
+    #[must_use]
+    pub fn without_leader(missing: Vec<String>, voters: usize) -> Self {
+        let names = missing.join(", ");
+        let reason = match missing.len() {
+            0 => Self::ELECTION.to_owned(),
+            count if 2 * count < voters => format!("{}; no answer from {names}", Self::ELECTION),
+            _ => format!("no leader answers; no answer from {names}"),
+        };
+        Self { reason, missing }
+    }
+
+    /// Whether enough voters respond to elect a leader.
+    #[must_use]
+    pub fn is_election(&self) -> bool {
+        self.reason.starts_with(Self::ELECTION)
+    }
+
     /// The only voter lacks entries that the host `ahead` reports.
     #[must_use]
     pub fn outdated_voter(voter: &str, ahead: &str) -> Self {
@@ -45,6 +66,13 @@ impl Stale {
     /// The suggested next step.
     #[must_use]
     pub fn hint(&self) -> String {
+        if self.is_election() && !self.missing.is_empty() {
+            return format!(
+                "retry in a few seconds: a majority of the voters responds. If this lasts, start the agents on {}, \
+                 and check that the voters reach each other",
+                self.missing.join(", ")
+            );
+        }
         let (Some(ahead), [voter]) = (self.host_ahead(), &self.missing[..]) else {
             return crate::refusal::no_quorum_hint(&self.missing);
         };
@@ -81,6 +109,12 @@ pub trait MaybeStale {
     fn answered_by(&self) -> &str;
     /// The revision that the response was built from.
     fn revision(&self) -> u64;
+
+    /// Whether the agent reaches a majority. Without a replica, it cannot tell that voters have lost
+    /// their logs.
+    fn reaches_majority(&self) -> bool {
+        self.why_stale().is_none_or(|stale| stale.is_election() && self.revision() > 0)
+    }
 }
 
 macro_rules! impl_maybe_stale {
@@ -116,6 +150,15 @@ impl v1::StatusResponse {
     #[must_use]
     pub fn service(&self, name: &str) -> Option<&v1::ServiceStatus> {
         self.with_system().find(|service| service.service == name)
+    }
+
+    /// The precondition for a change of the service's policy. `None` below fleet level 7.
+    #[must_use]
+    pub fn expected_policy(&self, service: &str) -> Option<v1::Policy> {
+        if self.fleet_level < since::POLICY_PRECONDITIONS {
+            return None;
+        }
+        Some(self.service(service)?.effective_policy())
     }
 
     /// All services, followed by `@system`.

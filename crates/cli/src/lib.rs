@@ -22,21 +22,21 @@ use std::{
 
 use clap::{FromArgMatches as _, error::ErrorKind};
 
-use self::args::{Arguments, Command, Policy};
+use self::args::{Arguments, Command, Invocation, Policy};
 
 /// Parses the process's arguments, and runs the command.
 #[must_use]
 pub fn main(version: &'static str) -> ExitCode {
     let matches = args::parser(version).try_get_matches();
-    let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
-        Ok(arguments) => arguments,
+    let parsed = matches.and_then(|matches| Ok((Arguments::from_arg_matches(&matches)?, matches)));
+    let (arguments, matches) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => {
             let error = improve(error);
             let code =
                 if error.use_stderr() { api::Exit::Usage.code() } else { api::Exit::Done.code() };
-            // There is nowhere to report a failed write.
-            let _ = error.print();
-            return ExitCode::from(code);
+            render::stdout::record(error.print());
+            return exit(code, true);
         }
     };
     // The command runs on this thread, and may block on SSH or a prompt. One worker thread keeps
@@ -53,7 +53,9 @@ pub fn main(version: &'static str) -> ExitCode {
     let saves_policy = matches!(arguments.command, Command::Policy(Policy::Show(_)))
         && !json
         && !std::io::stdout().is_terminal();
-    let code = runtime.block_on(commands::run(arguments)).unwrap_or_else(|failure| {
+    let invocation = Invocation::new(&matches);
+    let result = runtime.block_on(commands::run(arguments, invocation.patience()));
+    let code = result.unwrap_or_else(|failure| {
         failure::print(&failure, json);
         if saves_policy {
             // An empty file would be a valid policy, which removes all gates.
@@ -61,6 +63,17 @@ pub fn main(version: &'static str) -> ExitCode {
         }
         failure.exit.code()
     });
+    exit(code, invocation.prints_result())
+}
+
+/// Reports lost output. A change that was made keeps its exit code, or a script might repeat it.
+fn exit(code: u8, prints_result: bool) -> ExitCode {
+    if let Some(error) = render::stdout::error() {
+        render::to_stderr(&format!("deployinator: write to standard output: {error}"));
+        if prints_result && code == api::Exit::Done.code() {
+            return ExitCode::from(api::Exit::Failed.code());
+        }
+    }
     ExitCode::from(code)
 }
 

@@ -5,6 +5,8 @@ mod arguments;
 mod channel;
 mod closed_pipes;
 mod databases;
+mod elections;
+mod failed_queries;
 mod fleets;
 mod follow;
 mod gates;

@@ -6,7 +6,7 @@ mod jobs;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, path::Path, time::Duration};
 
 use model::{
     ServiceName,
@@ -27,7 +27,7 @@ use crate::{
     resolve::service as resolve,
     section::{Section, key_name},
     tree::{self, Node},
-    values::{command, duration, kind, name, number, one_of},
+    values::{boolean, command, duration, kind, name, number, one_of},
 };
 
 const FILE: &str = "deployinator.toml";
@@ -61,6 +61,7 @@ const HOST_KEYS: [&str; 22] = [
 /// root.
 pub const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 const MAX_SOAK: Duration = Duration::from_secs(3600);
+const HANG_LIMITS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(3600);
 /// The size limit of a definition. It is small because the fleet stores a copy with every host's
 /// current release.
 const MAX_RECORD_BYTES: usize = 8 << 10;
@@ -237,6 +238,8 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
     let kill_mode = section.read("kill_mode", one_of(ports::supervisor::KillMode::ALL)).optional();
     let limits = resolve::limits(programs::limits(section.section("limits")));
     let soak = section.read("soak", duration(Duration::ZERO..=MAX_SOAK)).or(Duration::ZERO);
+    let restart_if_hung = section.read("restart_if_hung", duration(HANG_LIMITS)).optional();
+    let restart_on_success = section.read("restart_on_success", boolean).or(false);
     let assets = section.read("assets", folders::assets).optional();
     let data = section.read("data", folders::data_mode).optional();
     let (writable, persistent) = folders::read(section)?;
@@ -255,6 +258,8 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
         stop_signal: stop_signal?,
         kill_mode: kill_mode?,
         limits: limits?,
+        restart_if_hung: restart_if_hung?,
+        restart_on_success: restart_on_success?,
         // The API carries milliseconds.
         soak: Duration::from_millis(soak?.as_millis() as u64),
         // A container gets fresh files at each start, but a `writable` folder would keep changes
@@ -266,6 +271,12 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
     };
     if let Some(problem) = definition.assets_conflict(Path::to_owned) {
         section.report_key("assets", problem);
+        return None;
+    }
+    if definition.restart_if_hung.is_some()
+        && matches!(definition.probe, Some(ports::ProbeSpec::Tcp { .. }))
+    {
+        section.report_key("restart_if_hung", "a TCP probe cannot see a hang; choose another kind");
         return None;
     }
     if definition.data == Some(DataMode::Exclusive) && definition.instances > Some(1) {

@@ -44,6 +44,10 @@ pub struct Definition {
     pub kill_mode: Option<KillMode>,
     pub limits: Limits,
     pub soak: Duration,
+    /// The time without an answer to the probe after which the service is restarted.
+    pub restart_if_hung: Option<Duration>,
+    /// Exit code 0 is no failure.
+    pub restart_on_success: bool,
     /// Folders that start empty with each release, relative to its root. In an image, they may be
     /// absolute.
     pub writable: Vec<PathBuf>,

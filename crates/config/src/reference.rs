@@ -312,6 +312,12 @@ fn probe() -> Vec<Key> {
             "For `\"http\"`: expected status code.",
         ),
         key(
+            "service.NAME.probe.lenient",
+            "boolean",
+            code(false),
+            "For `\"http\"`, instead of `status`: any answer passes, except that 500 or more fails a new release.",
+        ),
+        key(
             "service.NAME.probe.headers.HEADER",
             "string",
             "none",

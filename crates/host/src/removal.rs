@@ -19,6 +19,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+pub use self::data::list as list_data;
 use crate::{
     checks::service::directories, current_link, images::Images, ledger,
     metadata_firewall::MetadataRule, orphans, responder, runs, secrets, state_file::FileError,

@@ -20,6 +20,12 @@ pub const NEW_KEYS: &[NewKey] = &[
     NewKey::new("service.assets", since::CONTAINER_AND_ASSETS),
     NewKey::new("job", since::JOBS),
     NewKey::new("service.data", since::DATA_HOSTS),
+    NewKey::new("service.restart_if_hung", since::HEALTH_KEYS),
+    NewKey::new("service.restart_on_success", since::HEALTH_KEYS),
+    NewKey {
+        workaround: r#"change its line to probe = { kind = "tcp" }"#,
+        ..NewKey::new("service.probe.lenient", since::HEALTH_KEYS)
+    },
 ];
 /// The most jobs that agents read below [`since::CRONTABS`].
 const OLD_MAX_JOBS: usize = 32;
@@ -91,6 +97,11 @@ impl Definition {
     /// The key that needs the highest fleet level.
     #[must_use]
     pub fn newest_key(&self) -> Option<NewKey> {
+        let key = NEW_KEYS.iter().filter(|key| self.sets(key.path)).max_by_key(|key| key.level)?;
+        if key.level > since::CRONTABS {
+            return Some(*key);
+        }
+
         let new_job = |job: &JobDefinition, workaround| {
             Some(NewKey { path: "job", level: since::CRONTABS, line: Some(job.line), workaround })
         };
@@ -104,13 +115,16 @@ impl Definition {
             );
         }
 
-        let key = NEW_KEYS.iter().filter(|key| self.sets(key.path)).max_by_key(|key| key.level)?;
         let line = self.jobs.first().filter(|_| key.path == "job").map(|job| job.line);
         Some(NewKey { line, ..*key })
     }
 
     fn sets(&self, path: &str) -> bool {
         match path.strip_prefix("service.") {
+            Some("probe.lenient") => {
+                let mut probes = self.services.iter().filter_map(|it| it.keys.get("probe"));
+                probes.any(|probe| probe.contains(" lenient = ") && !probe.contains(" command = "))
+            }
             Some(key) => self.services.iter().any(|service| service.keys.contains_key(key)),
             None if path == "name" => self.name.is_some(),
             None if path == "job" => !self.jobs.is_empty(),

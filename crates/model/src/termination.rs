@@ -164,6 +164,7 @@ mod tests {
     /// An assignment with one service, excluded and drained by the given operators.
     fn assignment(excluded_by: Option<Operator>, parked_by: Option<Operator>) -> Assignment {
         let assigned = ServiceAssignment {
+            data_receipt: None,
             held_by_system: false,
             falls_back: false,
             incarnation: Default::default(),

@@ -17,6 +17,9 @@ pub enum ProbeSpec {
         path: String,
         /// The expected status.
         status: u16,
+        /// Any status below 500 passes, and any other is a [`ProbeFailure::ServerError`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        lenient: bool,
         /// The request headers, including `Host` if needed.
         headers: BTreeMap<String, String>,
         /// Timeout for one response.
@@ -58,6 +61,7 @@ impl ProbeSpec {
 impl fmt::Display for ProbeSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Http { path, lenient: true, .. } => write!(f, "GET {path}, lenient"),
             Self::Http { path, status, .. } => write!(f, "GET {path} = {status}"),
             Self::Tcp { .. } => f.write_str("connect"),
             Self::Grpc { service: None, .. } => f.write_str("gRPC health"),
@@ -94,6 +98,9 @@ pub enum ProbeFailure {
     /// An unexpected HTTP status below 500: the service runs, but the probe does not fit it.
     #[error("{0}")]
     Rejected(String),
+    /// A lenient probe got a status of 500 or more. That fails only a new release.
+    #[error("{0}")]
+    ServerError(String),
     /// The service did not answer within the probe's timeout. It may only be busy.
     #[error("{0}")]
     TimedOut(String),

@@ -17,6 +17,7 @@ pub mod files;
 mod firewall;
 pub mod fleet_file;
 pub mod local;
+mod lost_hosts;
 mod network;
 pub mod options;
 mod packages;

@@ -190,8 +190,8 @@ pub struct FeatureArgs {
     /// File with your own Caddy directives for the site. Caddy checks it, and the site keeps it.
     #[arg(long, value_name = "FILE")]
     pub directives: Option<PathBuf>,
-    /// How long a request waits while no host serves, from 3s (the default) to 10m. With this
-    /// option, not even a GET is repeated once it has reached the service.
+    /// How long a request waits while no host serves, from 3s to 10m. A new site gets 3s. With a
+    /// hold, not even a GET is repeated once it has reached the service.
     #[arg(long, value_name = "DURATION")]
     pub hold: Option<Hold>,
     /// Turn off an option of the site. Can be repeated.

@@ -5,7 +5,7 @@ mod source;
 use std::{collections::BTreeSet, path::Path};
 
 use api::Failure;
-use model::fleet::{LEVEL_4, LEVEL_5, LEVEL_6};
+use model::fleet::{LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7};
 use sha2::{Digest as _, Sha256};
 
 use self::source::Source;
@@ -91,7 +91,8 @@ fn sha256(content: &[u8]) -> String {
 /// `--version`.
 pub fn check_level(host: &Host, version: &str, fleet_level: u32) -> Result<(), Failure> {
     let minor = match fleet_level {
-        LEVEL_6.. => 6,
+        LEVEL_7.. => 7,
+        LEVEL_6 => 6,
         LEVEL_5 => 5,
         LEVEL_4 => 4,
         _ => return Ok(()),
@@ -190,5 +191,6 @@ mod tests {
         assert!(check_level(&host, "deployinatord 0.5.0 (aaa284c)", LEVEL_5).is_ok());
         assert!(check_level(&host, "deployinatord 0.5.0 (aaa284c)", LEVEL_6).is_err());
         assert!(check_level(&host, "deployinatord 0.6.0", LEVEL_6).is_ok());
+        assert!(check_level(&host, "deployinatord 0.6.0", LEVEL_7).is_err());
     }
 }

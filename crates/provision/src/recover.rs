@@ -108,12 +108,18 @@ pub async fn open_decisions(session: &Session) -> Result<Vec<String>, Failure> {
         let name = &service.service;
         if service.hosts.is_empty() {
             lines.push(format!("no host runs {name}: `deployinator setup HOST --service {name}`"));
+        } else if is_down(&service) {
+            lines.push(format!("{name} does not serve yet; see why: `deployinator status {name}`"));
         }
         for hold in service.holds.iter().filter(|it| it.needs_person()) {
             lines.push(format!("{name}: {}, until {}", hold.text, hold.ends_when));
         }
     }
     Ok(lines)
+}
+
+fn is_down(service: &api::v1::ServiceStatus) -> bool {
+    service.completed.is_some() && service.stopped.is_none() && !service.capacity().serves()
 }
 
 fn refuse<T>(text: impl Into<String>, next: &str) -> Result<T, Failure> {

@@ -68,7 +68,7 @@ impl Poller {
 }
 
 async fn poll(client: &Client, snapshot: &mut Snapshot) {
-    let status = match client.status(None).await {
+    let status = match client.without_retries().status(None).await {
         Ok(status) => status,
         Err(error) => {
             snapshot.error = Some(error);

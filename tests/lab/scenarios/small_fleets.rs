@@ -305,11 +305,16 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         // Removing the old voter revoked its access to the secrets, so it needs a new grant when it
         // returns.
         boot_again(user, lost).await?;
-        poll_until("the old voter joins", async || {
-            suggested_command(&user.cli("status", 0).await.ok()?, "secrets grant").ok()
+        poll_until("status names the old voter", async || {
+            suggested_command(&user.cli("status --check", 1).await.ok()?, "recover USER@").ok()
         })
         .await?;
-        assert_contains(&recover(user, "", 0).await?, &["nothing to do", "If you trust it"])?;
+        assert_contains(&recover(user, "", 5).await?, &["removed as lost", "if you trust it"])?;
+        user.cli_over_ssh("setup", 0).await?;
+        let cluster: Value = serde_json::from_str(
+            &user.shell(survivor, "deployinator cluster show --output json")?,
+        )?;
+        ensure!(cluster["hosts"].as_array().map(Vec::len) == Some(1), "{cluster}");
         load.assert_no_failures("the boot of the old voter", 0)?;
         take_back(user, lost).await?;
         poll_until("the old voter serves the new release", async || {

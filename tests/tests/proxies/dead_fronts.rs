@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use api::v1::HostPhase;
-use tests::{TestFleet, poll_until, run_ok, wait_for_output};
+use tests::{TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
 
 use crate::{
     proxy::{Kind, Proxy},
@@ -164,6 +164,32 @@ async fn user_managed_balancer_is_reported_by_address() -> Result<()> {
         ensure!(text.contains("balancer.from") && !text.to_lowercase().contains("caddy"), "{text}");
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn host_behind_only_a_former_front_fails_the_check() -> Result<()> {
+    let (mut fixture, _fronts, _) = start_fleet(2, 2, SITE_FILE, FAST_CHECKS, "1s").await?;
+    run_ok(&fixture, &[0], "hosts drain h2 --wait").await?;
+    wait_for_recovery(&fixture).await?;
+
+    // Each host takes itself for the only front host, as after h1's return from a removal.
+    for (serial, agent) in (1..).zip(&fixture.fleet.agents) {
+        let services = serde_json::json!({ "web": { "site": { "fronts": [agent.host] } } });
+        let record = serde_json::json!({ "record": { "serial": serial, "services": services } });
+        fs::write(agent.state.join("record.json"), record.to_string())?;
+
+        let file = agent.config.join(SITE_FILE);
+        let text = fs::read_to_string(&file)?;
+        let (start, _) = text.split_once("from = ").context("missing key")?;
+        fs::write(file, format!("{start}from = ['{}/32'] }}\n", agent.address.ip()))?;
+    }
+    restart_agents(&mut fixture).await?;
+    let expected = (1, "`deployinator setup USER@h1`");
+    let check = async || expect_exit(&fixture, &[], 0, "status --check", expected).await.ok();
+    poll_until("the check fails", check).await?;
+
+    run_ok(&fixture, &[0], "stop --reason test --yes --wait").await?;
+    wait_for_recovery(&fixture).await
 }
 
 for_setups!(rollouts_survive_a_dead_front: caddy_fleet, caddy_beside);

@@ -63,8 +63,8 @@ impl Prober for ServiceProber {
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         match spec {
             ProbeSpec::Tcp { timeout } => network::tcp(*timeout, address).await,
-            ProbeSpec::Http { path, status, headers, timeout } => {
-                network::http(path, *status, headers, *timeout, address).await
+            ProbeSpec::Http { path, status, lenient, headers, timeout } => {
+                network::http(path, (!lenient).then_some(*status), headers, *timeout, address).await
             }
             ProbeSpec::Grpc { service, timeout } => {
                 grpc::check(service.as_deref(), *timeout, address).await

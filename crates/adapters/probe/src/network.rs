@@ -29,20 +29,20 @@ pub async fn tcp(timeout: Duration, address: SocketAddr) -> Result<(), ProbeFail
     connected.unwrap_or_else(|_| Err(no_connection(timeout, address))).map(close)
 }
 
-/// Probes with a GET request.
+/// Probes with a GET request. Without a `status`, the probe is lenient.
 ///
 /// # Errors
 /// The server did not respond with `status` in time.
 pub async fn http(
     path: &str,
-    status: u16,
+    status: Option<u16>,
     headers: &BTreeMap<String, String>,
     timeout: Duration,
     address: SocketAddr,
 ) -> Result<(), ProbeFailure> {
     let request = request(path, headers, address)?;
     let actual = fetch_status(timeout, request, address).await?;
-    if actual == status {
+    if status.map_or(actual < 500, |status| actual == status) {
         return Ok(());
     }
 
@@ -50,6 +50,8 @@ pub async fn http(
     let message = format!("GET {path} answered {actual}{advice}");
     if actual < 500 {
         Err(ProbeFailure::Rejected(message))
+    } else if status.is_none() {
+        Err(ProbeFailure::ServerError(message))
     } else {
         Err(ProbeFailure::Failed(message))
     }

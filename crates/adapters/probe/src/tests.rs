@@ -72,7 +72,13 @@ async fn read_request(stream: &mut TcpStream) -> String {
 }
 
 fn http(path: &str, timeout: Duration) -> ProbeSpec {
-    ProbeSpec::Http { path: path.into(), status: 200, headers: BTreeMap::new(), timeout }
+    ProbeSpec::Http {
+        path: path.into(),
+        status: 200,
+        lenient: false,
+        headers: BTreeMap::new(),
+        timeout,
+    }
 }
 
 /// A prober with an empty command context, for network probes.
@@ -99,6 +105,7 @@ async fn http_probe_uses_configured_request_and_status() {
     let spec = ProbeSpec::Http {
         path: "/healthz?deep=1".into(),
         status: 204,
+        lenient: false,
         headers: BTreeMap::from([
             ("Host".into(), "www.example.org".into()),
             ("X-Probe".into(), "1".into()),
@@ -172,7 +179,7 @@ async fn rejection_names_only_missing_headers() {
         ("HTTP/1.1 404 X\r\n\r\n", "answered 404"),
     ] {
         let service = service(Some(response)).await;
-        let result = network::http("/", 200, &headers, TEST_TIMEOUT, service.address).await;
+        let result = network::http("/", Some(200), &headers, TEST_TIMEOUT, service.address).await;
         assert!(
             matches!(&result, Err(ProbeFailure::Rejected(why)) if why.ends_with(end)),
             "{result:?}"
@@ -260,7 +267,13 @@ async fn invalid_request_fails_without_panic() {
         assert!(failure.starts_with(&format!("GET {path}: ")), "{failure}");
     }
     let headers = BTreeMap::from([("bad name".to_owned(), "x".to_owned())]);
-    let spec = ProbeSpec::Http { path: "/".into(), status: 200, headers, timeout: TEST_TIMEOUT };
+    let spec = ProbeSpec::Http {
+        path: "/".into(),
+        status: 200,
+        lenient: false,
+        headers,
+        timeout: TEST_TIMEOUT,
+    };
     let failure = probe(&spec, address).await.expect_err("request should be invalid");
     assert!(failure.starts_with("GET /: "), "{failure}");
 }

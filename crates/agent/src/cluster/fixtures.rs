@@ -33,6 +33,7 @@ pub(crate) fn fleet_behind(balancer: &str) -> Fleet {
         migrated: BTreeMap::new(),
         migrated_before: BTreeMap::new(),
         holdings: BTreeMap::new(),
+        kept_data: BTreeMap::new(),
         system: None,
     });
     let mut fleet = Fleet::default();

@@ -51,6 +51,8 @@ pub(crate) struct Context {
     pub(crate) stream_limits: StreamLimits,
     /// Lets the state machine for system updates suspend the services' state machines.
     pub(crate) suspensions: Suspensions,
+    /// The services whose data has moved away, while this host has no leader.
+    pub(crate) moved_data: watch::Sender<std::collections::BTreeSet<model::ServiceName>>,
     /// The status of the state machine for system updates; `None` without `[system]`.
     pub(crate) system_status: watch::Sender<Option<Sighting>>,
     /// A warning for `status`, set while this host is being terminated and holds the last copy of

@@ -9,6 +9,7 @@ pub(crate) mod former_bans;
 pub(crate) mod gates;
 mod jobs;
 mod release_channels;
+mod replicas;
 mod target_sweep;
 mod voters;
 
@@ -77,6 +78,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
             () = tasks.run("planner".into(), |task| adopt_and_plan(task, &context, &link)) => (),
             () = tasks.run("job planner".into(), |task| jobs::run(task, &link, leadership)) => (),
             () = tasks.repeat(voters::Voters::new(link.clone(), inventory.clone(), leadership.clone())) => (),
+            () = tasks.repeat(replicas::Replicas::new(link.clone(), leadership.clone())) => (),
             Some(()) = OptionFuture::from(sweep) => (),
             () = tasks.repeat(Announcement { context: context.clone(), link: link.clone() }) => (),
             () = tasks.repeat(gates::WindowRefresh { link: link.clone(), leadership: leadership.clone() }) => (),

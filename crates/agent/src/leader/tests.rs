@@ -41,6 +41,7 @@ async fn enrol(link: &Link, host: &HostId) {
         migrated: Default::default(),
         migrated_before: Default::default(),
         holdings: Default::default(),
+        kept_data: Default::default(),
         system: None,
     };
     link.propose(Mutation::Enrol(enrolment), TEST_TIMEOUT).await.unwrap();

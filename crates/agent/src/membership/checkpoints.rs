@@ -18,7 +18,7 @@ use host::{
 };
 use model::{
     ClusterId, ServiceName,
-    fleet::{Assignment, Checkpoint, Checkpoints, Holdings, Mutation, Report, since},
+    fleet::{Assignment, Checkpoint, Checkpoints, Holdings, KeptData, Mutation, Report, since},
 };
 use ports::fault::Chain;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
@@ -30,7 +30,7 @@ use crate::{cluster::link::Link, context::Context, tasks::Task};
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A damaged file counts as missing, because the ledgers have the most important facts too.
-fn load(context: &Context) -> Option<Checkpoints> {
+pub(super) fn load(context: &Context) -> Option<Checkpoints> {
     let stored = state_file::read(&context.state.checkpoints()).unwrap_or_else(|_| {
         warn!(file = %context.state.checkpoints().display(), "cannot read the checkpoints; they will be replaced");
         None
@@ -73,7 +73,7 @@ pub(super) fn holdings_for(
     context: &Context,
     cluster: &ClusterId,
 ) -> Result<BTreeMap<ServiceName, Holdings>, FileError> {
-    if load(context).is_none_or(|saved| saved.cluster.as_ref() == Some(cluster)) {
+    if !is_foreign(context, cluster) {
         return Ok(BTreeMap::new());
     }
     holdings(context)
@@ -83,6 +83,26 @@ pub(super) fn holdings(context: &Context) -> Result<BTreeMap<ServiceName, Holdin
     let mut all = read_holdings(context, load(context).unwrap_or_default())?;
     all.retain(|_, service_holdings| !service_holdings.is_empty());
     Ok(all)
+}
+
+/// The records of the removed services whose data is still on this host.
+pub(super) fn kept_data(context: &Context) -> BTreeMap<ServiceName, KeptData> {
+    let mut saved = load(context).unwrap_or_default();
+    find_kept_data(context, &mut saved);
+    saved.kept_data
+}
+
+/// Lists the folders of each record, and drops those without any.
+fn find_kept_data(context: &Context, checkpoints: &mut Checkpoints) {
+    checkpoints.kept_data.retain(|name, kept| {
+        kept.folders = host::removal::list_data(context.state.path(), name);
+        !kept.folders.is_empty()
+    });
+}
+
+/// Whether this host's checkpoints come from another cluster.
+pub(super) fn is_foreign(context: &Context, cluster: &ClusterId) -> bool {
+    load(context).is_some_and(|saved| saved.cluster.as_ref() != Some(cluster))
 }
 
 /// The fleet level that a new cluster needs to adopt this host's checkpoints.
@@ -129,6 +149,7 @@ pub(super) async fn run(
     loop {
         let mut assignment = Assignment::clone(&received.borrow_and_update());
         let unreported = checkpoints.receive(link.cluster(), &mut assignment);
+        find_kept_data(&context, &mut checkpoints);
 
         // A full disk must not keep the host from its assignment.
         let mut result = Ok(());

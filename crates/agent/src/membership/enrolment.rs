@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use api::refusal::lost_host_hint;
 use host::{ledger, state_file::FileError};
 use model::{
     ServiceName,
     fleet::{
-        Assignment, Declaration, Enrolment, Mutation, Refusal, Reply, UnsupportedLevel, since,
-        supported_level,
+        Assignment, Declaration, Enrolment, Mutation, Refusal, Rejection, Reply, UnsupportedLevel,
+        since, supported_level,
     },
     host::Ledger,
 };
@@ -80,6 +81,7 @@ pub(super) fn enrolment(
         migrated_before: earlier_migrations.collect(),
         system: settings.system.as_ref().map(crate::system::declaration),
         holdings: BTreeMap::new(),
+        kept_data: checkpoints::kept_data(context),
     })
 }
 
@@ -92,6 +94,7 @@ fn without_services(enrolment: Enrolment) -> Enrolment {
         migrated_before: BTreeMap::new(),
         system: None,
         holdings: BTreeMap::new(),
+        kept_data: BTreeMap::new(),
         ..enrolment
     }
 }
@@ -140,7 +143,10 @@ pub(crate) async fn enrol(
                 Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
             };
         let adoption_level = checkpoints::level(&context);
-        let awaits_adoption = !enrolment.holdings.is_empty()
+        let has_kept_data = !enrolment.kept_data.is_empty();
+        let has_foreign_state = !enrolment.holdings.is_empty()
+            || (has_kept_data && checkpoints::is_foreign(&context, link.cluster()));
+        let awaits_adoption = has_foreign_state
             && context.predecessors.is_empty()
             && assignments.borrow().level < adoption_level;
         let enrolment = if awaits_adoption { without_services(enrolment) } else { enrolment };
@@ -152,6 +158,7 @@ pub(crate) async fn enrol(
                 (it.beside_fallback || it.declines_jobs, since::FAST_ROLLOUTS),
             ]
         });
+        let fields = fields.chain([(has_kept_data, since::KEPT_DATA)]);
         let dropped =
             fields.filter(|(is_set, level)| *is_set && assignments.borrow().level < *level);
         let awaited_level = dropped.map(|(_, level)| level).min();
@@ -165,7 +172,12 @@ pub(crate) async fn enrol(
                 return;
             }
             Ok((_, Reply::Refused(refusal))) => {
-                error!(%refusal, "the fleet rejected this host; remove the old host with `deployinator hosts remove HOST --reason WHY`, or rename this one");
+                let hint = match &refusal {
+                    Refusal::Rejected(Rejection::HostLost { host }) => lost_host_hint(host.as_str()),
+                    _ => "remove the old host with `deployinator hosts remove HOST --reason WHY`, or rename this one".into(),
+                };
+                enrolled.send_replace(false);
+                error!(%refusal, "the fleet rejected this host; {hint}");
                 tokio::time::sleep(Duration::from_secs(5)).await;
                 continue;
             }

@@ -28,7 +28,7 @@ use crate::{
         address_changes::AddressChanges,
         checkpoints, enrolment,
         handle::{AgentHandle, Membership},
-        recovery::{outdated_voter, survey},
+        recovery::{moved_data, outdated_voter, survey},
         status_reports,
     },
     node_id, notifications,
@@ -130,6 +130,9 @@ async fn start_membership(
         .spawn(runner.run("log comparison".into(), |_| {
             outdated_voter::watch(context.clone(), link.clone())
         }));
+    tasks.spawn(runner.run("moved data".into(), |_| {
+        moved_data::watch(context.clone(), link.clone(), enrolled.clone())
+    }));
     tasks.spawn(runner.run("checkpoints".into(), |task| {
         checkpoints::run(task, context.clone(), link.clone(), received, obeyed)
     }));

@@ -6,7 +6,7 @@ use model::ServiceName;
 use tokio::sync::{Notify, watch};
 use tracing::error;
 
-use super::{memory_use::MemoryUse, open_ports::OpenPorts};
+use super::{memory_use::MemoryUse, open_ports::OpenPorts, recorded_sites};
 use crate::{
     adapters,
     cluster::{
@@ -77,7 +77,11 @@ fn own_profile(context: &Context, running_services: &RunningServices) -> HostPro
             .map(|(name, it)| (name.clone(), balancer(it)))
             .collect(),
         variables: on_disk.settings.services.iter().filter_map(digest).collect(),
-        silent_balancers: services::silent_balancers(context, running_services),
+        silent_balancers: services::balancers(context, running_services, |it| it.silent_sources()),
+        recorded_sites: recorded_sites::read(context.state.path()),
+        site_fronts: services::balancers(context, running_services, |responder| {
+            if responder.is_site() { responder.sources() } else { Vec::new() }
+        }),
     }
 }
 

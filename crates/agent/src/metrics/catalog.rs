@@ -55,6 +55,8 @@ metrics! {
 metrics! {
     /// Voters, by whether they report to the leader.
     VOTERS = "deployinator_voters";
+    /// Reachable voters and learners whose log stays behind.
+    LAGGING_MEMBERS = "deployinator_lagging_members";
     /// Hosts whose status reports are overdue.
     SILENT_HOSTS = "deployinator_silent_hosts";
     /// Hosts that still lack TLS, have other roles than the leader, or have a wrong clock.

@@ -52,6 +52,7 @@ pub(super) fn collect(
         catalog::SILENT_HOSTS,
         fleet.present().filter(|(host, _)| context.leadership.is_silent(host)),
     );
+    out.count(catalog::LAGGING_MEMBERS, status.hosts_with_notice(v1::Notice::LAGGING));
     out.set(catalog::FLEET_LEVEL, status.fleet_level);
     out.with("problem", "plaintext").count(catalog::MISCONFIGURED_HOSTS, &status.plaintext);
     out.with("problem", "roles").count(catalog::MISCONFIGURED_HOSTS, &status.other_roles);

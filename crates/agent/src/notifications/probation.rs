@@ -13,7 +13,9 @@ const PROBLEM_NAME: &str = "probation_failed";
 /// One message for each push, also if it has several services.
 pub(super) fn warnings(fleet: &Fleet, status: &StatusResponse) -> BTreeMap<Problem, Message> {
     let mut warnings = BTreeMap::new();
-    for (push, probation) in fleet.listed_services().filter_map(|(_, it)| it.last_probation()) {
+    for (push, probation) in
+        fleet.listed_services().filter_map(|(_, it)| fleet.current_probation(it))
+    {
         let (failure, action) = match probation.state() {
             ProbationState::RolledBack { failure, .. } => (failure, "the fleet began a rollback"),
             ProbationState::Failed { failure, .. } => (failure, "it was not rolled back"),

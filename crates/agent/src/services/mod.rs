@@ -187,12 +187,13 @@ pub(crate) fn declarations(
     running_services.iter().map(declare).collect()
 }
 
-/// The balancers that should check this host's services, but do not.
-pub(crate) fn silent_balancers(
+/// The balancers of this host's services that `select` returns.
+pub(crate) fn balancers(
     context: &Context,
     running_services: &RunningServices,
+    select: fn(&ResponderClient) -> Vec<String>,
 ) -> Vec<api::v1::SilentBalancer> {
-    let mut silent = Vec::new();
+    let mut balancers = Vec::new();
     for (name, running) in running_services {
         let Some(responder) = &running.responder else { continue };
         let is_site = responder.is_site();
@@ -201,14 +202,14 @@ pub(crate) fn silent_balancers(
         if is_site && !context.configuration.has_site(name) {
             continue;
         }
-        let sources = responder.silent_sources().into_iter();
-        silent.extend(sources.map(|source| api::v1::SilentBalancer {
+        let sources = select(responder).into_iter();
+        balancers.extend(sources.map(|source| api::v1::SilentBalancer {
             service: name.to_string(),
             source,
             is_site,
         }));
     }
-    silent
+    balancers
 }
 
 /// Describes how this host differs from its configuration files. `status` prints each notice after

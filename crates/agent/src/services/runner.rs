@@ -264,6 +264,7 @@ impl ServiceSettings {
             failures: self.failures.clone(),
             phase_changed: status_changed,
             suspensions: context.suspensions.clone(),
+            moved_data: context.moved_data.subscribe(),
             stop: context.stop.clone(),
         }
     }

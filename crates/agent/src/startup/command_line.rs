@@ -409,6 +409,9 @@ fn run(path: &Path, settings: Settings) -> ExitCode {
         let reloads = reload_on_hangup(configuration.clone());
         crate::startup::run::run(configuration, reloads, shutdown_signal()).await
     });
+    // A task that returns from `block_in_place` after the shutdown panics at its next timer. That
+    // only ends the task, as intended, and must not look like a crash in the log.
+    std::panic::set_hook(Box::new(|_| {}));
     // Do not wait for effects that are still blocked on I/O: their results are not needed.
     runtime.shutdown_background();
     match result {

@@ -256,6 +256,7 @@ async fn context(
         job_starts: Default::default(),
         transfers: Default::default(),
         suspensions: Default::default(),
+        moved_data: Default::default(),
         system_status: Default::default(),
         termination_notice: Default::default(),
         witnesses: Default::default(),

@@ -10,6 +10,7 @@ use host::clock;
 use model::{
     ServiceName,
     fleet::{Fleet, Outcome, RollbackObstacle, RolloutKind, Service, Timer},
+    policy::OnFailure,
 };
 
 use crate::{cluster::leadership::LeaderView, context::Context};
@@ -23,7 +24,7 @@ pub(super) fn probation(
     service: &Service,
     view: Option<&LeaderView>,
 ) -> Option<v1::Probation> {
-    let (push, probation) = service.last_probation()?;
+    let (push, probation) = fleet.current_probation(service)?;
     let mut status = v1::Probation::of(push)?;
     if !probation.is_running() {
         let rollback = probation.rollback().and_then(|id| service.rollouts().get(&id));
@@ -34,7 +35,7 @@ pub(super) fn probation(
             }
             None => "",
         };
-        return probation.has_failed().then_some(status);
+        return Some(status);
     }
 
     let watched = context.leadership.update(|leader| {
@@ -44,6 +45,18 @@ pub(super) fn probation(
     let left_ms = millis(fleet.probation_length(push).saturating_sub(watched));
     status.left_ms = Some(left_ms);
     status.text = format!("is on probation for another {}", seconds(left_ms));
+    if let Some(stopped) = fleet.stopped_on_probation(push) {
+        status.text += &format!(", paused while {stopped} is stopped");
+    } else if fleet.pauses_probation(push) {
+        status.text += ", paused during another rollout";
+    } else if service.policy.on_failure != OnFailure::Rollback {
+        status.text += "; a failure would not be rolled back, because of on_failure";
+    } else if let Err(obstacle) = fleet.safe_rollback(push)
+        && push.before.is_some()
+        && service.active().is_none()
+    {
+        status.text += &format!("; a failure would not be rolled back: {obstacle}");
+    }
 
     let hosts = view.iter().flat_map(|view| view.hosts.values());
     let mut reports = hosts.filter_map(|(_, reports)| reports.get(&push.service));
@@ -90,8 +103,14 @@ pub(super) fn rollback_advice(
             short(release)
         )
     };
-    let way_back = match fleet.services_to_roll_back(push) {
-        Ok(services) => format!("To go back: `{}`", command(&services)),
+    let way_back = match fleet.safe_rollback(push) {
+        Ok((first, request)) => {
+            let services: Vec<_> = [first].into_iter().chain(request.also).collect();
+            let further =
+                request.to.filter(|to| service.rollback_target().is_some_and(|it| it.id != *to));
+            let to = further.map(|to| format!(" --to {}", short(to.as_str()))).unwrap_or_default();
+            format!("To go back: `{}{to}`", command(&services))
+        }
         Err(RollbackObstacle::Refused(refusal)) => {
             format!("Push a fix, because a rollback would be refused: {refusal}")
         }

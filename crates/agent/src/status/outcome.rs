@@ -125,7 +125,12 @@ fn for_service(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<En
         }
         RolloutPhase::Halted { why, .. } => {
             let next = advice::after_halt(fleet, fleet.services.get(service)?, rollout, why);
-            ((v1::Outcome::Halted.into(), None), EXIT_HALTED, why.to_string(), next)
+            (
+                (v1::Outcome::Halted.into(), None),
+                EXIT_HALTED,
+                halt_reason(fleet, rollout, why),
+                next,
+            )
         }
         _ => return None,
     };
@@ -188,11 +193,38 @@ fn quarantined(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
     Some(fleet.services.get(&rollout.service)?.quarantine().get(&target.id)?.reason.clone())
 }
 
-/// The last output of the backup or migration that halted the rollout.
+/// After a failed second copy, leads with the process's own error: a bad release is the more common
+/// cause.
+fn halt_reason(fleet: &Fleet, rollout: &Rollout, why: &Halt) -> String {
+    let Halt::Setback { host, times: 1, reason } = why else { return why.to_string() };
+    let (error, hint) = match reason.find("; the service may be") {
+        Some(end) => (&reason[..end], &reason[end + 2..]),
+        None => (reason.as_str(), ""),
+    };
+    let mut text = format!("the new process on {host} failed: {error}");
+
+    let record = fleet.hosts.get(host).and_then(|it| it.services.get(&rollout.service));
+    if record.is_some_and(|it| it.availability == Availability::In) {
+        text += ". The old release still serves";
+    }
+    if !hint.is_empty() {
+        text += &format!(". If the release is good, {hint}");
+    }
+    text
+}
+
+/// The last output of the backup, migration or process that halted the rollout.
 fn halting_output(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
     let record = fleet.services.get(&rollout.service)?;
     let target = &rollout.target.as_ref()?.id;
     let state = match &rollout.phase {
+        RolloutPhase::Halted { why: Halt::Setback { .. }, .. } => {
+            let mut events = fleet.events.iter().rev().filter(|it| it.rollout == Some(rollout.id));
+            return events.find_map(|event| match &event.kind {
+                EventKind::HostFailed { failure, .. } => Some(failure.tail.to_string()),
+                _ => None,
+            });
+        }
         RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
             let shares_database = |name: &ServiceName| {
                 *name == rollout.service || record.database().partners.contains(name)

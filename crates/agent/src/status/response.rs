@@ -62,6 +62,9 @@ pub(crate) fn status_of(
         .services
         .iter()
         .filter(|(name, service)| only.map_or(!service.is_removed(), |only| only == *name));
+    let dead_sites = services
+        .clone()
+        .filter_map(|(name, _)| super::dead_sites::notice(fleet, view.as_ref()?, name));
     let mut sites = super::sites::read(context);
     let (mut system, services): (Vec<_>, Vec<_>) = services
         .map(|(name, service)| {
@@ -93,7 +96,9 @@ pub(crate) fn status_of(
             .iter()
             .flat_map(|view| profiles.notices(fleet, &view.expired))
             .chain(outages.map(|outage| outage.notice()))
+            .chain(dead_sites)
             .chain(wrong_releases)
+            .chain(view.iter().flat_map(|view| super::members::notices(fleet, view)))
             .chain(api::secret_notices(fleet))
             .chain(super::adoption::notices(fleet))
             .chain(super::jobs::notices(fleet))

@@ -1,20 +1,23 @@
-//! Notices about hosts that serve a quarantined release, or one that the log does not record for
-//! them. They make `status --check` fail.
+//! Notices about hosts that serve a quarantined release, one that the log does not record for them,
+//! or another one than the rest of their service. They make `status --check` fail.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use api::{millis, v1::Notice};
 use host::clock;
 use model::{
-    HostId, ServiceName,
-    fleet::{Fleet, PhaseKind, Rollout},
+    HostId, Release, ServiceName,
+    fleet::{Fleet, Outcome, PhaseKind, Rollout, Service},
     host::Sighting,
+    planner::TimedHold,
 };
 
 use crate::cluster::leadership::LeaderView;
 
 /// Allows for a status report's way to the leader, and for differences between clocks.
 const REPORT_DELAY: Duration = Duration::from_secs(10);
+/// How long a returning host may wait for the completed release, for example to fetch it.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) fn notices(fleet: &Fleet, view: &LeaderView, only: Option<&ServiceName>) -> Vec<Notice> {
     let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -29,7 +32,63 @@ pub(super) fn notices(fleet: &Fleet, view: &LeaderView, only: Option<&ServiceNam
             }
         }
     }
+    for (name, service) in &fleet.services {
+        if only.is_some_and(|only| only != name) {
+            continue;
+        }
+        for (host, release) in left_behind(fleet, view, name, service) {
+            let has_release = service.last_completed().is_some_and(|it| it.id == release.id);
+            let kept = if has_release { "older secrets" } else { release.id.as_str() };
+            let text = format!(
+                "{} of {name}: it stays on {kept}, unlike other hosts. Clear its blocker, or deploy something that all hosts can run",
+                Notice::WRONG_RELEASE
+            );
+            found.entry(text).or_default().push(host.to_string());
+        }
+    }
     found.into_iter().map(|(text, hosts)| Notice { hosts, text }).collect()
+}
+
+/// The hosts that keep a service split between releases, although no operator has accepted that.
+fn left_behind<'a>(
+    fleet: &'a Fleet,
+    view: &LeaderView,
+    name: &'a ServiceName,
+    service: &Service,
+) -> Vec<(&'a HostId, &'a Release)> {
+    let was_left = service.is_mixed() && !service.awaits_choice();
+    if name.is_system() || service.active().is_some() || service.stopped().is_some() || was_left {
+        return Vec::new();
+    }
+    let Some(completed) = service.last_completed() else { return Vec::new() };
+
+    let mut running = Vec::new();
+    let mut is_converging = false;
+    for (host, record) in fleet.hosts_declaring(name) {
+        if record.is_included() && !record.is_stuck() && !view.silent.contains_key(host) {
+            is_converging |= record.change.is_some();
+            running.extend(record.current.as_ref().map(|release| (host, release)));
+        }
+    }
+    let is_blocked = view.holds.iter().any(|TimedHold { hold, lasted, .. }| {
+        hold.service == *name && (hold.needs_person || *lasted > CONVERGENCE_TIMEOUT)
+    });
+    let differs = |a: &Release, b: &Release| a.id != b.id || a.secrets != b.secrets;
+    let is_split = running.iter().any(|(_, release)| differs(release, running[0].1));
+    if !is_split || is_converging || !(is_blocked || service.awaits_choice()) {
+        return Vec::new();
+    }
+
+    let mut rollouts = service.rollouts().values().filter(|rollout| !rollout.is_undo());
+    let last = rollouts.rfind(|rollout| rollout.outcome() == Some(&Outcome::Completed));
+    let tolerated = last.map_or(&[][..], |rollout| &rollout.failures);
+    running.retain(|(host, release)| {
+        differs(release, completed)
+            && tolerated.iter().all(|(failed, _)| failed != *host)
+            // Such a host has its own notice.
+            && !service.quarantine().contains_key(&release.id)
+    });
+    running
 }
 
 fn problem(

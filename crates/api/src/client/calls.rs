@@ -22,6 +22,7 @@ use crate::{
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Describes a call, for retry decisions and error messages.
+#[derive(Clone)]
 pub(super) struct CallInfo {
     call: Call,
     retry: Retry,
@@ -80,7 +81,7 @@ impl Client {
     /// Fails if no agent is reachable.
     pub async fn bans(&self) -> Result<v1::ListBansResponse, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.list_bans(v1::ListBansRequest {}).await;
-        self.call(CallInfo::query(Call::ListBans, "list the bans".into()), call).await
+        self.read("list the bans".into(), call).await
     }
 
     /// Returns the statement to sign for a release.
@@ -278,11 +279,23 @@ impl Client {
             .map(drop)
     }
 
-    /// Tries the agents in order until one responds or the call times out.
+    /// Makes a call, and repeats it while the cluster has no leader.
     pub(super) async fn call<R: crate::Texts>(
         &self,
         info: CallInfo,
         call: impl AsyncFn(Stub<Signing>) -> Result<Response<R>, Status>,
+    ) -> Result<R, ClientError> {
+        match self.retry(|| self.call_once(info.clone(), &call), |_| None).await {
+            Err(error) => Err(Box::pin(self.check_lost_majority(error)).await),
+            response => response,
+        }
+    }
+
+    /// Tries the agents in order until one responds or the call times out.
+    pub(super) async fn call_once<R: crate::Texts>(
+        &self,
+        info: CallInfo,
+        call: &impl AsyncFn(Stub<Signing>) -> Result<Response<R>, Status>,
     ) -> Result<R, ClientError> {
         let CallInfo { call: method, retry, action, check_command } = info;
         let proof_timeout = self.agents.proof_timeout();

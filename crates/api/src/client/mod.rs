@@ -7,6 +7,7 @@ mod data;
 mod error;
 mod hedging;
 mod logs;
+mod patience;
 mod queries;
 mod recovery;
 mod runs;
@@ -22,15 +23,16 @@ use std::{sync::Arc, time::Duration};
 
 use tls::Credentials;
 
-use self::agents::Agents;
 pub use self::{
     address::{Address, DEFAULT_PORT, InvalidAddress},
     data::DataStream,
     error::{AUTHENTICATION_HINT, Attempt, ClientError},
     logs::Logs,
+    patience::Patience,
     runs::RunOutput,
     stream::{Events, Step, WaitNotice, Watch},
 };
+use self::{agents::Agents, patience::Retries};
 use crate::Texts;
 
 /// The client's timeouts.
@@ -46,6 +48,8 @@ pub struct Timeouts {
     pub stream: Duration,
     /// The timeout for resuming a stream at an agent that has a quorum.
     pub quorum: Duration,
+    /// The time that the voters may need to notice a lost leader, and to elect another.
+    pub election: Duration,
 }
 
 impl Default for Timeouts {
@@ -55,6 +59,7 @@ impl Default for Timeouts {
             call: Duration::from_secs(5),
             stream: Duration::from_secs(5),
             quorum: Duration::from_secs(60),
+            election: Duration::from_secs(12),
         }
     }
 }
@@ -65,6 +70,7 @@ pub struct Client {
     agents: Arc<Agents>,
     sanitizes_responses: bool,
     is_brief: bool,
+    retries: Retries,
 }
 
 impl Client {
@@ -81,6 +87,7 @@ impl Client {
             agents: Arc::new(Agents::new(addresses, timeouts, None)),
             sanitizes_responses: false,
             is_brief: false,
+            retries: Retries::default(),
         }
     }
 
@@ -92,6 +99,7 @@ impl Client {
             agents: Arc::new(Agents::new(addresses, Timeouts::default(), Some(credentials))),
             sanitizes_responses: false,
             is_brief: false,
+            retries: Retries::default(),
         }
     }
 

@@ -82,6 +82,14 @@ impl Client {
         attempted: String,
         call: impl AsyncFn(Stub<Signing>) -> Result<Response<R>, Status>,
     ) -> Result<R, ClientError> {
+        self.retry(|| self.read_once(attempted.clone(), &call), R::why_stale).await
+    }
+
+    async fn read_once<R: MaybeStale + crate::Texts>(
+        &self,
+        attempted: String,
+        call: &impl AsyncFn(Stub<Signing>) -> Result<Response<R>, Status>,
+    ) -> Result<R, ClientError> {
         let stale = Mutex::new(None);
         let fresh = async |stub: Stub<Signing>| {
             let response = call(stub).await?;
@@ -92,15 +100,17 @@ impl Client {
         let response = self.hedge(attempted, fresh).await;
         match (response, stale.into_inner().unwrap_or_else(PoisonError::into_inner)) {
             (Err(ClientError::NoQuorum { .. }), Some(newest)) => Ok(newest),
-            (response, _) => response,
+            (response, _) => response.inspect(|_| self.end_outage()),
         }
     }
 }
 
-/// Keeps the stale response with the highest revision.
+/// Keeps the stale response with the highest revision, from an agent that reaches a majority if
+/// there is one.
 fn keep_newest<R: MaybeStale>(newest: &Mutex<Option<R>>, response: R) {
     let mut newest = newest.lock().unwrap_or_else(PoisonError::into_inner);
-    if newest.as_ref().is_none_or(|newest| newest.revision() < response.revision()) {
+    let rank = |it: &R| (it.reaches_majority(), it.revision());
+    if newest.as_ref().is_none_or(|newest| rank(newest) < rank(&response)) {
         *newest = Some(response);
     }
 }

@@ -4,7 +4,7 @@ use tonic::{Response, Status};
 
 use super::{Client, ClientError, calls::CallInfo};
 use crate::{
-    Signing,
+    MaybeStale as _, Signing,
     calls::Call,
     v1::{self, cluster_backup_response::Item, deployinator_client::DeployinatorClient as Stub},
 };
@@ -41,7 +41,7 @@ impl Client {
             }
             Ok(Response::new((metadata, file)))
         };
-        self.call(info, call).await
+        self.retry(|| self.call_once(info.clone(), &call), |(about, _)| about.why_stale()).await
     }
 
     /// Rebuilds a lost cluster on the agent with the most complete log, or previews that in a dry
@@ -72,6 +72,7 @@ impl Client {
         let call = async |mut stub: Stub<Signing>| {
             stub.cluster_recover(tokio_stream::iter(messages.clone())).await
         };
-        self.call(info, call).await
+        // A recovery is for a cluster without a leader, so it does not wait for one.
+        self.without_retries().call(info, call).await
     }
 }

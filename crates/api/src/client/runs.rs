@@ -77,7 +77,7 @@ impl Client {
     /// A client that calls only the agent at `address`, or else the one that answered last.
     #[must_use]
     pub fn pinned(&self, address: Option<Address>) -> Self {
-        Self { agents: Arc::new(self.agents.pinned(address)), ..*self }
+        Self { agents: Arc::new(self.agents.pinned(address)), ..self.clone() }
     }
 
     /// A client that calls only `host`: at its `own` address, or at a known one, as behind NAT or a
@@ -88,7 +88,7 @@ impl Client {
                 if index > 0 {
                     tokio::time::sleep(OWN_ADDRESS_HEAD_START).await;
                 }
-                let client = Self { agents: Arc::new(route), ..*self };
+                let client = Self { agents: Arc::new(route), ..self.clone() };
                 client.who_am_i().await.ok().map(|_| client)
             });
         let mut attempts: FuturesUnordered<_> = attempts.collect();
@@ -109,7 +109,7 @@ impl Client {
     }
 
     pub(super) fn suspendable(&self) -> Self {
-        Self { agents: Arc::new(self.agents.suspendable()), ..*self }
+        Self { agents: Arc::new(self.agents.suspendable()), ..self.clone() }
     }
 
     /// Returns after two failed calls in a row. A single failure may only mean that this process

@@ -45,7 +45,7 @@ impl Client {
         };
         let mut first_error = None;
         for agents in self.agents.routes_to(host, address) {
-            let client = Self { agents: Arc::new(agents), ..*self };
+            let client = Self { agents: Arc::new(agents), ..self.clone() };
             let call = async |mut stub: Stub<Signing>| stub.store_secrets(request.clone()).await;
             match client
                 .call(

@@ -21,6 +21,7 @@ const TIMEOUTS: Timeouts = Timeouts {
     call: Duration::from_secs(5),
     stream: Duration::from_millis(500),
     quorum: Duration::from_millis(1500),
+    election: Duration::ZERO,
 };
 
 fn client(addresses: &[&Address]) -> Client {

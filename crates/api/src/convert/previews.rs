@@ -56,6 +56,9 @@ impl v1::PreviewPushResponse {
             }
             End::Held => (v1::PreviewEnd::Held, EXIT_HALTED, Default::default()),
             End::Truncated => (v1::PreviewEnd::Cut, 0, Default::default()),
+            End::Unknown => {
+                (v1::PreviewEnd::Cut, crate::Exit::Unavailable.code(), Default::default())
+            }
         };
         (self.end, self.exit_code) = (kind.into(), exit_code.into());
         (self.outcome, self.superseded_by) = (outcome, superseded_by);

@@ -13,16 +13,21 @@ impl Probation {
     #[must_use]
     pub fn of(push: &Rollout) -> Option<Self> {
         let probation = push.probation.as_ref()?;
+        let mut text = probation.state().to_string();
         let state = match probation.state() {
             ProbationState::Running => Self::RUNNING,
             ProbationState::Passed => Self::PASSED,
-            ProbationState::Interrupted => Self::INTERRUPTED,
-            ProbationState::RolledBack { .. } | ProbationState::Failed { .. } => Self::FAILED,
+            ProbationState::Interrupted | ProbationState::Replaced => Self::INTERRUPTED,
+            _ if probation.has_failed() => Self::FAILED,
+            ProbationState::RolledBack { failure, .. } | ProbationState::Failed { failure, .. } => {
+                text = format!("probation passed, after a failure: {failure}");
+                Self::PASSED
+            }
         };
         Some(Self {
             rollout: push.id.0,
             state: state.into(),
-            text: probation.state().to_string(),
+            text,
             rollback: probation.rollback().map(|id| id.0),
             left_ms: None,
             failed_service: probation.failure().map(|failure| failure.service.to_string()),

@@ -120,6 +120,7 @@ fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
             "move the current data: `deployinator data move {service} --to HOST`. If {host} is permanently gone, \
              first remove it: `deployinator hosts remove {host} --reason WHY`"
         ),
+        Rejection::HostLost { host } => super::lost_host_hint(host.as_str()),
         Rejection::NoDiskAhead { .. } => {
             "see which hosts await a choice: `deployinator status`".to_owned()
         }

@@ -33,7 +33,7 @@ pub(crate) enum Cluster {
 
 #[derive(Debug, Args)]
 pub(crate) struct Backup {
-    /// File to write, atomically. Default: standard output.
+    /// File to write, atomically. Default, or `-`: standard output.
     #[arg(long, value_name = "FILE")]
     pub(crate) to: Option<PathBuf>,
 }

@@ -23,6 +23,7 @@ mod help;
 mod history;
 mod hosts;
 mod init;
+mod invocation;
 mod locks;
 mod logs;
 mod man;
@@ -73,6 +74,7 @@ pub(crate) use self::{
     history::*,
     hosts::*,
     init::*,
+    invocation::Invocation,
     locks::*,
     logs::*,
     man::*,

@@ -11,8 +11,8 @@ pub(crate) struct Status {
     /// Like `--details`, but list every host and job, even in a large fleet.
     #[arg(long)]
     pub(crate) all: bool,
-    /// Exit with 1 if a service is down or degraded, a host serves a wrong release, or a disk is
-    /// full.
+    /// Exit with 1 if a service or site is down or degraded, or a host has a wrong release, an
+    /// outdated log or a full disk.
     #[arg(long)]
     pub(crate) check: bool,
     /// Keep the status up to date. A pipe gets only the changes.

@@ -16,6 +16,7 @@ use super::{
         host_counts::{hosts_in_state, total_hosts},
         witness,
     },
+    unless_refused,
 };
 use crate::{
     args::Abort,
@@ -35,10 +36,10 @@ pub(super) async fn run(context: &mut Context, args: Abort) -> Result<u8, Failur
 }
 
 async fn abort(context: &mut Context, service: ServiceName, args: &Abort) -> Result<u8, Failure> {
-    let status = context.client.status(Some(&service)).await.ok();
+    let status = unless_refused(context.client.status(Some(&service)).await)?;
     // With two concurrent aborts, the second must not abort the rollback that the first started.
-    let basis = status.as_ref().and_then(|status| super::precondition(status, &service));
-    let before = status.and_then(|status| super::into_service(status, &service)?.active);
+    let basis = super::precondition(&status, &service);
+    let before = super::into_service(status, &service).and_then(|status| status.active);
     let by = Some(operator(args.of.by.clone()).into());
     let abort = Operation::Abort(AbortRequest {
         service: service.to_string(),

@@ -6,7 +6,7 @@ use model::{Revision, fleet::Ban};
 use super::{
     Context, operator,
     shared::{confirm, secrets},
-    stale_exit_code,
+    stale_exit_code, unless_refused,
 };
 use crate::{
     args::{self, BanChange},
@@ -74,11 +74,12 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
 /// Returns whether the ban applies to the caller. If so, warns, and asks for confirmation on a
 /// terminal. Without a terminal it proceeds, so that existing scripts keep working.
 async fn confirm_if_own(context: &Context, ban: &Ban) -> Result<bool, Failure> {
-    let is_own = context.client.who_am_i().await.is_ok_and(|caller| match ban {
+    let caller = unless_refused(context.client.who_am_i().await)?;
+    let is_own = match ban {
         Ban::Person(name) => *name == caller.name,
         Ban::Key(key) => key.to_string() == caller.key,
         Ban::Host(_) => false,
-    });
+    };
     if is_own {
         render::warn(
             "this bans you. Only another admin, or root on a voter, can then lift the ban",

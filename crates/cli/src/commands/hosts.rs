@@ -101,11 +101,11 @@ async fn drain_or_admit(
         }
     };
     // With `--wait`, the polling below reads the status.
-    let current_status = if wait.wait {
-        StatusResponse::default()
-    } else {
-        context.client.status(None).await.unwrap_or_default()
-    };
+    let current_status = if wait.wait { None } else { context.client.status(None).await.ok() };
+    let may_migrate = current_status
+        .as_ref()
+        .is_none_or(|status| status.stale || !migrating(status, &host, &services).is_empty());
+    let current_status = current_status.unwrap_or_default();
     for service in services.iter().filter_map(|name| current_status.service(name.as_str())) {
         let name = &service.service;
         if goal == Goal::In && service.stopped.is_some() {
@@ -124,7 +124,7 @@ async fn drain_or_admit(
             &services,
             if goal == Goal::Out { "parked" } else { "in service" },
         );
-    } else if goal == Goal::Out && !migrating(&current_status, &host, &services).is_empty() {
+    } else if goal == Goal::Out && may_migrate {
         // Wait even without `--wait`: the caller may power the host off next, which would interrupt
         // the migration.
         wait::until(context, host.as_str(), None, |status| Ok(migrating(status, &host, &services)))
@@ -256,7 +256,9 @@ fn declared_services(
         return Err(Failure::new(
             Exit::Rejected,
             format!("host {host} is not in the fleet, or does not declare {wanted}"),
-            Some("list the hosts: `deployinator hosts list`"),
+            Some(&format!(
+                "list the hosts: `deployinator hosts list`. A host that was removed as lost returns only with `deployinator recover USER@{host}`"
+            )),
         ));
     }
     Ok((services, summaries))

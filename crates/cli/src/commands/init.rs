@@ -19,24 +19,24 @@ use std::{
     env,
     fs::File,
     io::{self, Write as _},
+    time::Duration,
 };
 
 use api::Exit;
+use model::fleet::since;
 
 use self::project::Project;
-use super::shared::confirm;
-use crate::{
-    args::Init,
-    failure::Failure,
-    render::{Done, Printer},
-};
+use super::{Context, connection, shared::confirm};
+use crate::{args::Init, failure::Failure, render::Done};
 
 const SCHEMA: &str = include_str!("../../../../docs/deployinator.schema.json");
+/// `init` also works without a fleet, and must not wait long for one.
+const FLEET_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context, args: &Init) -> Result<u8, Failure> {
     if args.schema {
         // Ignore a broken pipe, as with `| head`.
-        let _ = io::stdout().write_all(SCHEMA.as_bytes());
+        crate::render::stdout::write(SCHEMA.as_bytes());
         return Ok(Exit::Done.code());
     }
     let root = env::current_dir().map_err(|error| {
@@ -61,6 +61,9 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
         project.notes.retain(|note| project.data.is_none() || note != data::UNSHARED_NOTE);
     }
 
+    let level = tokio::time::timeout(FLEET_TIMEOUT, fleet_level(context)).await.ok().flatten();
+    project.has_older_fleet = level.is_some_and(|level| level < since::HEALTH_KEYS);
+
     let text = template::render(&project, &name);
     let written =
         File::create_new(manifest::FILE).and_then(|mut file| file.write_all(text.as_bytes()));
@@ -81,6 +84,11 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
     done.details.push(format!("the application is named {name}"));
     done.details.extend(project.notes.iter().cloned());
     done.details.extend(ignore_file::write(&root, &project.artifact)?);
-    printer.done(&Done { services, ..done }.next(project.next_step(&name)));
+    context.printer.done(&Done { services, ..done }.next(project.next_step(&name)));
     Ok(Exit::Done.code())
+}
+
+async fn fleet_level(context: &Context) -> Option<u32> {
+    let client = connection::client(&context.options).await.ok()?;
+    Some(client.brief().without_retries().status(None).await.ok()?.fleet_level)
 }

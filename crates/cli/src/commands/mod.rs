@@ -48,7 +48,7 @@ mod watch;
 mod whoami;
 
 use api::{
-    Client, Exit,
+    Client, ClientError, Exit, Patience,
     v1::{Basis, ServiceStatus, StatusResponse},
 };
 use model::{
@@ -73,7 +73,7 @@ pub(crate) struct Context {
 }
 
 /// Runs the command, and returns its exit code.
-pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
+pub(crate) async fn run(arguments: Arguments, patience: Patience) -> Result<u8, Failure> {
     let json = arguments.is_json();
     let Arguments { common, command } = arguments;
     shared::confirm::set_yes(common.yes);
@@ -99,6 +99,9 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     );
     let client =
         if needs_no_client { Client::new(Vec::new()) } else { connection::client(&common).await? };
+    let client = client.with_patience(patience, |reason| {
+        crate::render::warn(&format!("retrying: {reason}"));
+    });
     // JSON and policies must round-trip, so they escape control characters instead of
     // replacing them.
     let is_exact = json || matches!(command, Command::Policy(_));
@@ -136,7 +139,7 @@ async fn dispatch(
     match command {
         Command::Setup(args) => setup::run(context, &args).await,
         Command::Recover(args) => recover::run(context, *args).await,
-        Command::Init(args) => init::run(&mut context.printer, &args),
+        Command::Init(args) => init::run(context, &args).await,
         Command::Push(args) => push::run(context, *args).await,
         Command::Pack(args) => pack::run(context, &args).await,
         Command::Sign(args) => sign::run(context, args).await,
@@ -189,10 +192,33 @@ impl Context {
         Ok(Exit::Done.code())
     }
 
+    /// Fetches the services' statuses for a guard. Omits unknown services, which the request itself
+    /// then refuses.
+    async fn service_statuses(&self, names: &[ServiceName]) -> Result<Vec<ServiceStatus>, Failure> {
+        let mut services = Vec::new();
+        for name in names {
+            let status = unless_refused(self.client.status(Some(name)).await)?;
+            if status.service(name.as_str()).is_none() {
+                // Without a quorum, an agent may know no services at all.
+                check_quorum(&status, &format!("status of {name}"))?;
+            }
+            services.extend(into_service(status, name));
+        }
+        Ok(services)
+    }
+
     /// Fetches a service's status, ignoring errors. Use it only for supplementary output.
     async fn try_status(&self, service: &ServiceName) -> Option<ServiceStatus> {
         let status = self.client.status(Some(service)).await.ok()?;
         into_service(status, service)
+    }
+}
+
+/// Takes a refusal, as by an older agent, for an empty answer. Any other error is no answer.
+fn unless_refused<T: Default>(response: Result<T, ClientError>) -> Result<T, Failure> {
+    match response {
+        Err(ClientError::Refused { exit: Exit::Rejected, .. }) => Ok(T::default()),
+        response => Ok(response?),
     }
 }
 

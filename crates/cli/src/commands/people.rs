@@ -23,6 +23,7 @@ use toml::{Table, Value};
 use super::{
     Context, operator,
     shared::{confirm, session},
+    unless_refused,
 };
 use crate::{
     args::{AddPerson, People, RemovePerson, SshArgs},
@@ -125,7 +126,7 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>,
             );
         }
     }
-    let bans = session.client.bans().await.unwrap_or_default();
+    let bans = read_bans(session).await?;
     if find_ban(&bans.bans, name.as_str()).is_some() {
         let next = format!(
             "choose another name; or lift the ban, which also admits their earlier keys again: `deployinator ban lift --person {name}`"
@@ -319,6 +320,17 @@ async fn remove(
     context.finish(&if ssh.dry_run { session::dry_run(done) } else { done.next(next) })
 }
 
+/// Roles are in the hosts' files, so they can be read and changed without a cluster.
+async fn read_bans(session: &Session) -> Result<api::v1::ListBansResponse, Failure> {
+    match unless_refused(session.client.bans().await) {
+        Err(error) if session.members.is_err() => {
+            crate::render::warn(&format!("the bans are unknown: {}", error.text));
+            Ok(Default::default())
+        }
+        response => response,
+    }
+}
+
 fn plan_removal(session: &Session, hosts: Vec<Host>, name: &HostId) -> Result<Vec<Edit>, Failure> {
     let own_name = session.local.own_name();
     let edits = collect_all(hosts.into_iter().map(|host| {
@@ -353,7 +365,7 @@ async fn list(context: &mut Context, ssh: &SshArgs) -> Result<u8, Failure> {
             entries.entry((name, format!("{}{scope}", person.role))).or_default().push(host.name());
         }
     }
-    let bans = session.client.bans().await.unwrap_or_default().bans;
+    let bans = read_bans(&session).await?.bans;
     let mut done =
         Done::plain("people list").line(format!("people of fleet {}", session.local.fleet));
     for ((name, role), host_names) in entries {

@@ -5,10 +5,10 @@ mod text;
 use std::{collections::BTreeMap, path::Path};
 
 use api::{
-    Exit, Operation,
-    v1::{AfterCanary, SetPolicyRequest},
+    ClientError, Exit, Operation,
+    v1::{self, AfterCanary, ServiceStatus, SetPolicyRequest},
 };
-use model::{Policy, RolloutId, ServiceName, fleet::since, policy::DEFAULTS};
+use model::{Policy, Revision, RolloutId, ServiceName, fleet::since, policy::DEFAULTS};
 
 use super::{
     Context, check_quorum, into_service, operator,
@@ -23,6 +23,9 @@ use crate::{
     failure::Failure,
     render::{self, Done},
 };
+
+/// One of several concurrent changes succeeds in each attempt.
+const MAX_ATTEMPTS: usize = 100;
 
 pub(super) async fn run(context: &mut Context, args: args::Policy) -> Result<u8, Failure> {
     match args {
@@ -50,43 +53,94 @@ async fn show(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure>
 }
 
 async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
-    let files = new_policies(context, &args).await?;
-    let mut services = Vec::new();
-    let mut policies = BTreeMap::new();
-    for (names, file) in &files {
-        fleet_level::require(context, fleet_level::policy_feature(&file.policy)).await?;
-        file.confirm_removals(context, names, true).await?;
-        file.check_setup_keys(context, names).await?;
-        services.extend_from_slice(names);
-        policies.extend(names.iter().map(|name| (name, &file.policy)));
+    let assignment = args.file.to_str().and_then(|it| it.split_once('='));
+    let assignment = assignment.filter(|_| !args.file.exists());
+    let mut updates = Vec::new();
+    if let Some(assignment) = assignment {
+        for service in context.services(args.service_arg.name()).await? {
+            updates.push((service.clone(), with_key(context, &service, assignment, &args).await?));
+        }
+    } else {
+        for (services, file) in read_policies(context, &args).await? {
+            let current = context.service_statuses(&services).await?;
+            file.check(context, &current, true).await?;
+            for service in services {
+                let before = current.iter().find(|it| it.service == service.as_str());
+                let before = before.map(ServiceStatus::effective_policy);
+                updates.push((
+                    service,
+                    Update { policy: file.policy.clone(), before, expected: None },
+                ));
+            }
+        }
     }
+
+    let services = Vec::from_iter(updates.iter().map(|(service, _)| service.clone()));
+    let updates = BTreeMap::from_iter(updates);
     for_each(&services, async |service| {
-        set_for(context, service.clone(), policies[&service], &args).await
+        let mut update = updates[&service].clone();
+        for _ in 0..MAX_ATTEMPTS {
+            match (send(context, &service, &update, &args).await, assignment) {
+                (Err(ClientError::Refused { code: Some(code), .. }), Some(assignment))
+                    if &*code == "outdated" =>
+                {
+                    update = with_key(context, &service, assignment, &args).await?;
+                }
+                (result, _) => return report(context, service, update, result?).await,
+            }
+        }
+        let text = format!(
+            "set the policy of {service}: it keeps changing, or has a hidden token; nothing was set"
+        );
+        let next = format!(
+            "see who changes it: `deployinator events --service {service}`. Or set a whole file"
+        );
+        Err(Failure::new(Exit::Rejected, text, Some(&next)))
     })
     .await
 }
 
-/// The policies that the arguments describe, each with the services that get it.
-async fn new_policies(
+/// A checked change of one service's policy.
+#[derive(Clone)]
+struct Update {
+    policy: Policy,
+    before: Option<v1::Policy>,
+    /// The request's precondition.
+    expected: Option<v1::Policy>,
+}
+
+/// Reads the service's policy, and changes one key in it.
+async fn with_key(
+    context: &Context,
+    service: &ServiceName,
+    (key, value): (&str, &str),
+    args: &PolicySet,
+) -> Result<Update, Failure> {
+    let status = context.client.status(Some(service)).await?;
+    check_quorum(&status, &format!("set the policy of {service}"))?;
+    let expected = status.expected_policy(service.as_str());
+    let current = into_service(status, service).unwrap_or_default();
+    let before = current.effective_policy();
+
+    let text = text::with_key(&render::policy_file(&before), key, value)?;
+    let file = PolicyFile::parse(&text, &args.file)?;
+    file.check(context, &[current], true).await?;
+    if expected.is_none() {
+        render::warn(
+            "below fleet level 7, this undoes any change of the policy at the same moment",
+        );
+    }
+    Ok(Update { policy: file.policy, before: Some(before), expected })
+}
+
+/// The policies in the file, each with the services that get it.
+async fn read_policies(
     context: &Context,
     args: &PolicySet,
 ) -> Result<Vec<(Vec<ServiceName>, PolicyFile)>, Failure> {
     let named = args.service_arg.name();
     let path = &args.file;
     let mut files = Vec::new();
-    if let Some((key, value)) =
-        path.to_str().and_then(|it| it.split_once('=')).filter(|_| !path.exists())
-    {
-        for service in context.services(named).await? {
-            let status = context.client.status(Some(&service)).await?;
-            check_quorum(&status, &format!("set the policy of {service}"))?;
-            let current = into_service(status, &service).unwrap_or_default().effective_policy();
-            let text = text::with_key(&render::policy_file(&current), key, value)?;
-            files.push((vec![service], PolicyFile::parse(&text, path)?));
-        }
-        return Ok(files);
-    }
-
     let text = text::read(path)?;
     let sections = text::sections(&text);
     if sections.len() < 2 {
@@ -105,20 +159,29 @@ async fn new_policies(
     Ok(files)
 }
 
-async fn set_for(
+async fn send(
+    context: &Context,
+    service: &ServiceName,
+    update: &Update,
+    args: &PolicySet,
+) -> Result<Revision, ClientError> {
+    let request = SetPolicyRequest {
+        service: service.to_string(),
+        by: Some(operator(args.by.clone()).into()),
+        policy: Some(update.policy.clone().into()),
+        expected: update.expected.clone(),
+    };
+    context.client.operate(Operation::SetPolicy(request)).await
+}
+
+async fn report(
     context: &mut Context,
     service: ServiceName,
-    policy: &Policy,
-    args: &PolicySet,
+    Update { policy, before, .. }: Update,
+    revision: Revision,
 ) -> Result<u8, Failure> {
-    let hours = config::open_hours(policy);
-    let policy = policy.clone().into();
-    let before = context.try_status(&service).await;
-    let changes = before.map(|before| render::changes(&before.effective_policy(), &policy));
-    let by = Some(operator(args.by.clone()).into());
-    let policy = Some(policy);
-    let set = Operation::SetPolicy(SetPolicyRequest { service: service.to_string(), by, policy });
-    let revision = context.client.operate(set).await?;
+    let hours = config::open_hours(&policy);
+    let changes = before.map(|before| render::changes(&before, &policy.into()));
     let rollout = context
         .try_status(&service)
         .await
@@ -194,12 +257,24 @@ impl PolicyFile {
         Ok(Self { policy, is_empty, keys, is_stdin: input::is_stdin(path) })
     }
 
-    /// Refuses `after_canary` and `probation` if the fleet level is too low for them. Warns if the
-    /// file omits one, and would thereby reset the value that `setup` has set.
-    pub(super) async fn check_setup_keys(
+    /// Checks the policy against the fleet's level and the services' `current` policies.
+    pub(super) async fn check(
         &self,
         context: &Context,
-        services: &[ServiceName],
+        current: &[ServiceStatus],
+        should_ask: bool,
+    ) -> Result<(), Failure> {
+        fleet_level::require(context, fleet_level::policy_feature(&self.policy)).await?;
+        self.confirm_removals(context, current, should_ask)?;
+        self.check_setup_keys(context, current).await
+    }
+
+    /// Refuses `after_canary` and `probation` if the fleet level is too low for them. Warns if the
+    /// file omits one, and would thereby reset the value that `setup` has set.
+    async fn check_setup_keys(
+        &self,
+        context: &Context,
+        current: &[ServiceStatus],
     ) -> Result<(), Failure> {
         for (is_set, level, feature) in [
             (!self.policy.probation.is_zero(), since::PROBATION, "the policy key probation"),
@@ -214,8 +289,8 @@ impl PolicyFile {
             }
         }
 
-        for service in services {
-            let Some(status) = context.try_status(service).await else { continue };
+        for status in current {
+            let service = &status.service;
             let stored = status.effective_policy();
             if stored.after_canary() == AfterCanary::Together
                 && !self.keys.contains_key("after_canary")
@@ -238,16 +313,16 @@ impl PolicyFile {
 
     /// Names the gates and alarms that the file removes. With `should_ask`, a user on a
     /// terminal must confirm that.
-    pub(super) async fn confirm_removals(
+    fn confirm_removals(
         &self,
         context: &Context,
-        services: &[ServiceName],
+        current: &[ServiceStatus],
         should_ask: bool,
     ) -> Result<(), Failure> {
         let kept = guards(&self.policy.clone().into());
         let mut removes_any = false;
-        for service in services {
-            let Some(status) = context.try_status(service).await else { continue };
+        for status in current {
+            let service = &status.service;
             let mut removed = guards(&status.effective_policy());
             removed.retain(|guard| !kept.contains(guard));
             if !removed.is_empty() {
@@ -271,7 +346,7 @@ impl PolicyFile {
     }
 }
 
-fn guards(policy: &api::v1::Policy) -> Vec<String> {
+fn guards(policy: &v1::Policy) -> Vec<String> {
     let gates = policy.gates.iter().map(|gate| format!("gate {}", gate.name));
     gates.chain(policy.alarms.iter().map(|alarm| format!("alarm {}", alarm.name))).collect()
 }

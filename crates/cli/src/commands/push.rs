@@ -14,7 +14,7 @@ use std::{
 
 use api::{
     Exit, provenance_to_wire,
-    v1::{Policy, PushRequest},
+    v1::{Policy, PushRequest, ServiceStatus},
 };
 use model::{RolloutId, ServiceName, StageProgress};
 
@@ -95,12 +95,15 @@ async fn check_and_push(
         // directory.
         application::check_named(&context.client, &services).await?;
     }
+    let mut current = Vec::new();
+    if file.is_some() || confirm::may_ask() {
+        current = context.service_statuses(&services).await?;
+    }
     if let Some(file) = &file {
-        file.confirm_removals(context, &services, !args.dry_run).await?;
-        file.check_setup_keys(context, &services).await?;
+        file.check(context, &current, !args.dry_run).await?;
     }
     let policy = file.map(|file| file.policy);
-    let feature = fleet_level::push_feature(&args, &services, origin.source(), policy.as_ref());
+    let feature = fleet_level::push_feature(&args, &services, origin.source());
     fleet_level::require(context, feature).await?;
     if !args.dry_run {
         witness::check(context, &services[0], args.wait.witness).await?;
@@ -108,13 +111,14 @@ async fn check_and_push(
     if let Some(Source { name, kind: SourceKind::Url }) = origin.source() {
         wait_for_fetch(context, &services[0], name).await?;
     }
-    deliver_and_push(context, args, &services, origin, policy.map(Into::into)).await
+    deliver_and_push(context, args, &services, &current, origin, policy.map(Into::into)).await
 }
 
 async fn deliver_and_push(
     context: &mut Context,
     args: Push,
     services: &[ServiceName],
+    current: &[ServiceStatus],
     origin: Origin,
     policy: Option<Policy>,
 ) -> Result<u8, Failure> {
@@ -184,9 +188,9 @@ async fn deliver_and_push(
         context.printer.preview(&preview);
         return Ok(preview.exit());
     }
-    let changes = policy_changes(context, services, push.policy.as_ref()).await;
+    let changes = policy_changes(current, push.policy.as_ref());
     let mut confirmed = admission::confirm_naming(&context.client, services, &push).await?;
-    confirmed.extend(confirm_data_risks(context, services, &push).await?);
+    confirmed.extend(confirm_data_risks(context, current, &push).await?);
     let mut pushed =
         context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
     pushed.warnings.retain(|warning| !confirmed.contains(warning));
@@ -225,10 +229,10 @@ async fn deliver_and_push(
 /// Returns the warnings that were shown.
 async fn confirm_data_risks(
     context: &Context,
-    services: &[ServiceName],
+    current: &[ServiceStatus],
     push: &PushRequest,
 ) -> Result<Vec<String>, Failure> {
-    if !confirm::may_ask() || !has_persistent_folders(context, services).await {
+    if !confirm::may_ask() || !has_persistent_folders(current) {
         return Ok(Vec::new());
     }
     let warnings = context.client.preview_push(push.clone()).await?.data_warnings;
@@ -240,17 +244,15 @@ async fn confirm_data_risks(
     Ok(warnings)
 }
 
-async fn has_persistent_folders(context: &Context, services: &[ServiceName]) -> bool {
-    let status = context.client.status(None).await.unwrap_or_default();
-    let releases =
-        services.iter().filter_map(|name| status.service(name.as_str())).flat_map(|service| {
-            service
-                .hosts
-                .iter()
-                .flat_map(|host| &host.current)
-                .chain(&service.completed)
-                .chain(service.active.iter().flat_map(|it| &it.target))
-        });
+fn has_persistent_folders(services: &[ServiceStatus]) -> bool {
+    let releases = services.iter().flat_map(|service| {
+        service
+            .hosts
+            .iter()
+            .flat_map(|host| &host.current)
+            .chain(&service.completed)
+            .chain(service.active.iter().flat_map(|it| &it.target))
+    });
     let defined = releases.flat_map(|release| &release.definition).flat_map(|it| &it.services);
     defined.flat_map(|service| &service.settings).any(|setting| setting.key == "persistent")
 }
@@ -280,19 +282,13 @@ fn checked_source(args: &Push, path: &Path) -> Result<Source, Failure> {
 }
 
 /// One line for each policy key that the push will change.
-async fn policy_changes(
-    context: &Context,
-    services: &[ServiceName],
-    policy: Option<&Policy>,
-) -> Vec<String> {
+fn policy_changes(current: &[ServiceStatus], policy: Option<&Policy>) -> Vec<String> {
+    let Some(policy) = policy else { return Vec::new() };
     let mut lines = Vec::new();
-    for service in services {
-        if let Some(policy) = policy
-            && let Some(status) = context.try_status(service).await
-        {
-            let changes = render::changes(&status.effective_policy(), policy);
-            lines.extend(changes.iter().map(|change| format!("policy of {service}: {change}")));
-        }
+    for status in current {
+        let changes = render::changes(&status.effective_policy(), policy);
+        lines
+            .extend(changes.iter().map(|change| format!("policy of {}: {change}", status.service)));
     }
     lines
 }

@@ -7,6 +7,7 @@ use super::{
     Context, operator,
     shared::{
         application::warn_of_skipped,
+        argument::services_of,
         follow::{IfDown, report_and_follow},
         overlap, witness,
     },
@@ -17,7 +18,10 @@ pub(super) async fn run(context: &mut Context, args: Restart) -> Result<u8, Fail
     let is_running = |service: &ServiceStatus| {
         service.stopped.is_none() && (service.completed.is_some() || service.active.is_some())
     };
-    let mut named = context.expand(args.service_arg.named.as_slice(), is_running).await;
+    let mut named = match &args.service_arg.named {
+        Some(name) => services_of(name, context.find_application(Some(name)).await?, is_running),
+        None => Vec::new(),
+    };
     named.extend(args.service_arg.service.clone());
     let services = context.services_where(named, is_running).await?;
     overlap::confirm_restart(context, "restart", &services).await?;

@@ -2,6 +2,7 @@
 //!
 //! The leader accepts the request only if no rollout has started or ended since the plan was made.
 
+mod aborted;
 mod legacy;
 mod scope;
 
@@ -75,7 +76,7 @@ async fn roll_back(context: &mut Context, args: Rollback, scope: &Scope) -> Resu
     let mut snapshot =
         Snapshot::read(context, services).await.map_err(|failure| suggest_to(failure, argument))?;
     snapshot.warn_of_full_disks();
-    scope.warn_of_split(context, &snapshot.status).await;
+    scope.warn_of_split(context, &snapshot.status).await?;
     if with_staged_secrets {
         fleet_level::check_at_least(
             since::ORDERED_SECRETS,
@@ -210,7 +211,7 @@ async fn follow(
     mut wait: Wait,
     if_down: IfDown,
 ) -> Result<u8, Failure> {
-    let Some(started) = response.started else {
+    let Some(mut started) = response.started else {
         context.printer.rollback_plans(plans, false);
         return snapshot.check_unchanged(plans, if_down);
     };
@@ -220,14 +221,35 @@ async fn follow(
         .services
         .iter()
         .map(|name| name.parse().map_err(|error| lookup::invalid_id(&error)));
-    let services = services.collect::<Result<Vec<ServiceName>, _>>()?;
+    let mut services = services.collect::<Result<Vec<ServiceName>, _>>()?;
+    // If the named services have nothing to undo, the response names the aborted rollout instead.
+    let mut is_cancelled = plans
+        .iter()
+        .any(|plan| plan.action() == RevertAction::Abort && plan.rollout == Some(started.rollout));
+    if is_cancelled {
+        match aborted::find_undo(context, snapshot, &started).await {
+            Ok(None) => (),
+            Ok(Some(undo)) => {
+                (services, started) = undo;
+                is_cancelled = false;
+            }
+            // Without `--wait`, the accepted request is the result.
+            Err(_) if wait.until().is_none() => is_cancelled = false,
+            Err(failure) => return Err(failure),
+        }
+    }
+
     // Scripts rely on these rollbacks having quarantined the release when the command ends.
     let awaits_quarantine = legacy::quarantines_afterwards(snapshot, plans);
     wait.wait |= awaits_quarantine;
     if wait.until().is_none() {
         snapshot.warn_of_unreachable_hosts(&services);
     }
-    let ended = report_and_follow(context, &services, started, &wait, if_down).await;
+    let ended = if is_cancelled {
+        aborted::report_cancelled(context, &services, &started, &wait, if_down).await
+    } else {
+        report_and_follow(context, &services, started, &wait, if_down).await
+    };
     if awaits_quarantine && snapshot.is_legacy() {
         return legacy::finish_quarantine(context, request, plans, ended).await;
     }

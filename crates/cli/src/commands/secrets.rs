@@ -97,13 +97,9 @@ async fn services(
 /// Fetches the secret names and the host grants of one service.
 async fn describe(context: &Context, service: &ServiceName) -> Result<v1::ServiceSecrets, Failure> {
     let mut list = context.client.secrets(Some(service)).await?;
-    if list.stale {
+    if let Some(stale) = api::MaybeStale::why_stale(&list) {
         let text = format!("read the grants of {service}: no quorum: {}", list.stale_reason);
-        return Err(Failure::new(
-            Exit::Unavailable,
-            text,
-            Some(&api::refusal::no_quorum_hint(&list.missing)),
-        ));
+        return Err(Failure::new(Exit::Unavailable, text, Some(&stale.hint())));
     }
     Ok(list.services.pop().unwrap_or_default())
 }

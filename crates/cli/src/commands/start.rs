@@ -19,10 +19,13 @@ use crate::{args::Start, failure::Failure, render::Done};
 pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failure> {
     let services = context.services(args.service_arg.name()).await?;
     let mut running = Vec::new();
+    let statuses = context.service_statuses(&services).await?;
     for service in &services {
-        let Some(before) = context.try_status(service).await else { continue };
+        let Some(before) = statuses.iter().find(|it| it.service == service.as_str()) else {
+            continue;
+        };
         running.extend(before.stopped.is_none().then(|| service.clone()));
-        let Some(warning) = restore_warning(&before) else { continue };
+        let Some(warning) = restore_warning(before) else { continue };
         context.printer.notice(&warning);
         if !args.yes && confirm::can_prompt() {
             confirm::prompt(&format!("start {service}"))?;

@@ -67,7 +67,7 @@ async fn follow(
     let mut feed = StatusFeed::start(&mut context.printer, first, all);
     while !feed.is_closed() {
         tokio::time::sleep(interval(feed.last())).await;
-        match context.client.status(service).await {
+        match context.client.without_retries().status(service).await {
             Ok(status) if let Some(name) = application => {
                 feed.update(narrow(status, name.as_str()));
             }

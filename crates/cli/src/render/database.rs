@@ -185,9 +185,7 @@ pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
 /// nor changes a schema.
 pub(crate) fn schema_line(release: &api::v1::Release) -> Option<String> {
     let Some(schema) = release.schema.filter(|schema| schema.generation > 0) else {
-        return release
-            .migrates
-            .then(|| "none declared, so any release may start after the migration".to_owned());
+        return release.migrates.then(|| "none declared".to_owned());
     };
     let contract = if schema.contracts { ", with bin/contract" } else { "" };
     Some(format!("schema version {}, tolerates {}{contract}", schema.generation, schema.tolerates))

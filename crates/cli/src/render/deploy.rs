@@ -35,6 +35,8 @@ pub(super) struct DeployProgress {
     pub(super) timeline: Timeline,
     /// Whether routine events are omitted, because the live view shows the same progress.
     pub(super) is_brief: bool,
+    /// Whether the followed rollout is a restart or a change of secrets.
+    is_restart: bool,
     live_services: BTreeSet<String>,
     /// The headline of a successful result, such as "shop is live on h1, h2".
     pub(super) now_live: Option<String>,
@@ -56,6 +58,7 @@ impl DeployProgress {
             started: Instant::now(),
             timeline: Timeline::default(),
             is_brief: false,
+            is_restart: false,
             live_services: BTreeSet::new(),
             now_live: None,
             ends: BTreeMap::new(),
@@ -110,6 +113,9 @@ impl Printer {
     pub(crate) fn rollout_event(&mut self, event: &Event, followed: Option<RolloutId>) {
         if followed.is_none_or(|id| event.rollout == Some(id.0)) {
             self.deploy.timeline.record(event);
+            if let Some(Detail::RolloutBegan(began)) = &event.detail {
+                self.deploy.is_restart = began.kind() == RolloutKind::Restart;
+            }
         }
         if self.json {
             self.event(event);
@@ -241,26 +247,57 @@ impl Printer {
         };
         self.announce_live(service, &release.id);
         let name = &service.service;
-        let others = service
-            .hosts
-            .iter()
-            .filter(|host| !runs(host, &release.id) && host.parked.is_none() && !host.stands_by);
-        let (excluded, late): (Vec<_>, Vec<_>) = others.partition(|host| host.excluded.is_some());
-        let names = |hosts: &[&HostStatus]| {
-            join_truncated(&hosts.iter().map(|it| &it.host).collect::<Vec<_>>(), MAX_LISTED_HOSTS)
-        };
+        let late = self.skipped_hosts(service, release).filter(|host| host.excluded.is_none());
+        let late = Vec::from_iter(late.map(|host| &host.host));
         if !late.is_empty() {
+            let change = if self.deploy.is_restart {
+                "may not have restarted"
+            } else {
+                "does not serve this release"
+            };
             warn(&format!(
-                "{name} does not serve this release yet on {}; see why: `deployinator status {name}`",
-                names(&late)
+                "{name} {change} yet on {}; see why: `deployinator status {name}`",
+                join_truncated(&late, MAX_LISTED_HOSTS)
             ));
         }
-        if let Some(HostStatus { host, .. }) = excluded.iter().find(|host| host.current.is_some()) {
+    }
+
+    /// Also applies to a rollout that had no host to change, because only excluded ones differ.
+    pub(crate) fn warn_of_excluded_hosts(&self, service: &ServiceStatus) {
+        let Some(release) = service.completed.as_ref().filter(|_| service.active.is_none()) else {
+            return;
+        };
+        let name = &service.service;
+        let excluded = self
+            .skipped_hosts(service, release)
+            .filter(|host| host.excluded.is_some() && host.current.is_some());
+        let excluded = Vec::from_iter(excluded.map(|host| &host.host));
+        let Some(host) = excluded.first() else { return };
+
+        let hosts = join_truncated(&excluded, MAX_LISTED_HOSTS);
+        let include = format!("`deployinator hosts include {host} --service {name}`");
+        if self.deploy.is_restart {
             warn(&format!(
-                "excluded hosts keep their release of {name}, and serve it when they are up: {}. To update one: `deployinator hosts include {host} --service {name}`. `deployinator status --check` notices an old release only if it is quarantined",
-                names(&excluded)
+                "excluded hosts keep their process and secrets of {name}: {hosts}. To give one the current secrets: {include}"
+            ));
+        } else {
+            warn(&format!(
+                "excluded hosts keep their release of {name}, and serve it when they are up: {hosts}. To update one: {include}. `deployinator status --check` notices an old release only if it is quarantined"
             ));
         }
+    }
+
+    /// The hosts that lack the rollout's change. After a restart, their release does not show that.
+    fn skipped_hosts<'a>(
+        &'a self,
+        service: &'a ServiceStatus,
+        release: &'a Release,
+    ) -> impl Iterator<Item = &'a HostStatus> {
+        service.hosts.iter().filter(|host| {
+            let was_away = host.excluded.is_some() || host.silent_ms.is_some();
+            let is_skipped = !runs(host, &release.id) || (self.deploy.is_restart && was_away);
+            is_skipped && host.parked.is_none() && !host.stands_by
+        })
     }
 
     fn announce_live(&mut self, service: &ServiceStatus, release: &str) {
@@ -297,9 +334,8 @@ fn names_and_commit<'a>(services: &[&'a ServiceStatus]) -> (Vec<&'a str>, String
 }
 
 fn live_hosts<'a>(service: &'a ServiceStatus, release: &str) -> Vec<&'a String> {
-    let is_live = |host: &&HostStatus| {
-        runs(host, release) && host.parked.is_none() && host.silent_ms.is_none()
-    };
+    let is_live =
+        |host: &&HostStatus| runs(host, release) && host.is_included() && host.silent_ms.is_none();
     service.hosts.iter().filter(is_live).map(|it| &it.host).collect()
 }
 

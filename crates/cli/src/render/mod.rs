@@ -33,6 +33,7 @@ mod secrets;
 mod stale;
 mod status;
 mod status_feed;
+pub(crate) mod stdout;
 mod system;
 mod table;
 mod text;
@@ -184,8 +185,7 @@ impl Printer {
     fn write(&mut self, text: &str) {
         let text =
             if self.json { output::sanitize_json(text) } else { output::without_commands(text) };
-        let written = writeln!(std::io::stdout(), "{text}");
-        self.closed |= written.is_err();
+        self.closed |= !stdout::write(format!("{text}\n").as_bytes());
     }
 
     /// Whether a write to stdout has failed.
@@ -369,12 +369,10 @@ impl Printer {
         self.wrapped_line(&text, 4);
     }
 
-    /// Ends the live view, leaving its last frame on screen, and flushes stdout.
+    /// Ends the live view, leaving its last frame on screen.
     pub(crate) fn end_live_view(&mut self) {
         if let Some(live) = &mut self.live {
             live.end_live_view();
         }
-        // Ignore a broken pipe.
-        let _ = std::io::stdout().flush();
     }
 }

@@ -236,8 +236,9 @@ fn describe_end(response: &PreviewPushResponse, paint: Paint) -> String {
         PreviewEnd::Over => {
             paint.good("would complete, if every host stages it and becomes healthy")
         }
+        PreviewEnd::Cut if response.exit() != 0 => paint.bad("unknown: too many hosts to preview"),
         PreviewEnd::Cut => {
-            paint.busy("too many hosts to preview in full; a later gate may still hold the push")
+            paint.busy("no blocker was found; there are too many hosts to list all turns")
         }
         PreviewEnd::Held if response.holds.iter().any(|hold| hold.name == "gate_approval") => {
             paint.busy("would wait there for approval")

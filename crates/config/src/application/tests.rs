@@ -272,3 +272,14 @@ fn host_cannot_multiply_an_exclusive_service() {
     assert!(host.conflict(&definition).unwrap().contains("instances = 2"));
     assert_eq!(host.with_placement(&definition).instances, 1);
 }
+
+#[test]
+fn health_keys_need_level_7() {
+    let read = |keys: &str| read(&format!("[service.web]\nport = 8080\n{keys}"));
+    let lenient = "[service.web.probe]\nkind='http'\nlenient=true";
+    for keys in [lenient, "restart_if_hung = '1m'", "restart_on_success = true"] {
+        assert_eq!(read(keys).unwrap().record.newest_key().unwrap().level, 7, "{keys}");
+    }
+    assert!(read(&format!("{lenient}\nstatus = 200")).is_err());
+    assert!(read("probe = { kind = 'tcp' }\nrestart_if_hung = '1m'").is_err());
+}

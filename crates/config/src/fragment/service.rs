@@ -54,6 +54,7 @@ pub(crate) struct ProbeFragment {
     pub(crate) kind: Field<ProbeKind>,
     pub(crate) path: Field<String>,
     pub(crate) status: Field<u16>,
+    pub(crate) lenient: Field<bool>,
     pub(crate) headers: BTreeMap<String, String>,
     pub(crate) service: Field<String>,
     pub(crate) command: Field<Vec<String>>,
@@ -190,11 +191,17 @@ pub(crate) fn probe(mut section: Section<'_>) -> ProbeFragment {
         kind,
         path: section.read("path", path),
         status: section.read("status", number(200..=599)),
+        lenient: section.read("lenient", boolean),
         headers: headers(&mut section),
         service: section.read("service", health_service),
         command: section.read("command", command),
         timeout,
     };
+    if let (Some((true, location)), Some(_)) =
+        (fragment.lenient.present(), fragment.status.present())
+    {
+        section.sink().at(location, "accepts any status; remove either lenient or status");
+    }
     if let Some((kind, _)) = fragment.kind.present() {
         let kind = *kind;
         reject_other_kinds_keys(kind, &mut fragment, &section);
@@ -209,6 +216,7 @@ fn reject_other_kinds_keys(kind: ProbeKind, fragment: &mut ProbeFragment, sectio
     let keys_by_kind = [
         (ProbeKind::Http, "http", fragment.path.present().map(|(_, location)| location)),
         (ProbeKind::Http, "http", fragment.status.present().map(|(_, location)| location)),
+        (ProbeKind::Http, "http", fragment.lenient.present().map(|(_, location)| location)),
         (ProbeKind::Grpc, "grpc", fragment.service.present().map(|(_, location)| location)),
         (ProbeKind::Command, "command", fragment.command.present().map(|(_, location)| location)),
     ];

@@ -293,6 +293,7 @@ pub(crate) fn probe(fragment: ProbeFragment, sink: &Sink) -> Option<ProbeSpec> {
         ProbeKind::Http => ProbeSpec::Http {
             path: path?,
             status: status?,
+            lenient: fragment.lenient.or(false)?,
             headers: fragment.headers,
             timeout: timeout?,
         },

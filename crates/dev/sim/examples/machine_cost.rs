@@ -81,6 +81,7 @@ impl Fixture {
             migrated: Default::default(),
             migrated_before: Default::default(),
             holdings: Default::default(),
+            kept_data: Default::default(),
             system: None,
         }));
         self.sightings.record_report(host, self.now);

@@ -25,6 +25,7 @@ use self::{
     },
     unmet::UNMET,
 };
+use crate::mix::Mix;
 
 /// With at least this many seeds, a coverage gap is a failure.
 pub(crate) const MIN_SEEDS: u64 = 2000;
@@ -47,7 +48,8 @@ macro_rules! labels {
 pub(crate) use labels;
 
 /// The cases that a mode can hit, by group.
-pub(crate) type Names = &'static [(Group, &'static [&'static str])];
+pub(crate) type Names = &'static [Cases];
+pub(crate) type Cases = (Group, &'static [&'static str]);
 
 /// Counters by group and name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -120,7 +122,7 @@ impl Coverage {
     }
 
     /// One line with the count of each case, by group.
-    pub(crate) fn lines(&self, all: Names) -> Vec<String> {
+    pub(crate) fn lines(&self, all: &[Cases]) -> Vec<String> {
         let line = |(group, name): (Group, &str), count: u64| {
             format!("{:<12} {name:<34} {count}", group.label())
         };
@@ -133,7 +135,7 @@ impl Coverage {
     }
 
     /// Reports the cases that were never hit, and those that were hit but are not listed.
-    pub(crate) fn gaps(&self, all: Names) -> Vec<String> {
+    pub(crate) fn gaps(&self, all: &[Cases]) -> Vec<String> {
         let known: Vec<(Group, &str)> = all
             .iter()
             .flat_map(|(group, names)| names.iter().map(|name| (*group, *name)))
@@ -143,7 +145,10 @@ impl Coverage {
                 || UNMET.iter().any(|(group, name, _)| (*group, *name) == key)
         };
         let unmet = known.iter().filter(|key| self.count(**key) == 0 && !is_exempt(**key));
-        let unlisted = self.counts.keys().filter(|key| !known.contains(key));
+        let listed = Mix::all_cases();
+        let unlisted = self.counts.keys().filter(|(group, name)| {
+            !listed.iter().any(|(other, names)| other == group && names.contains(name))
+        });
         unmet
             .map(|(group, name)| format!("never hit: {} {name:?}", group.label()))
             .chain(

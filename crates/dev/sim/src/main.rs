@@ -7,6 +7,7 @@
 //! `agent` that executes them is covered by the cluster tests instead.
 //!
 //! - `scenario` generates a run, `world` executes it, and `shrink` minimises a failure.
+//! - `mix` chooses the features of a run.
 //! - `forming` explores every order of events while a few hosts form a cluster.
 //! - `system` is a separate world for system releases.
 //! - `gates` adds gates and alarms to either world.
@@ -18,6 +19,7 @@ mod forming;
 mod gates;
 mod invariants;
 mod logs;
+mod mix;
 mod random;
 mod scenario;
 mod shrink;
@@ -37,8 +39,11 @@ use std::{
 
 use clap::Parser;
 
-use self::world::{RunResult, Violation};
 pub(crate) use self::{coverage::Coverage, random::Rng, scenario::Scenario};
+use self::{
+    mix::Mix,
+    world::{RunResult, Violation},
+};
 
 /// True time, in milliseconds since the start. The machines only see their own clocks.
 pub(crate) type SimTime = u64;
@@ -73,35 +78,11 @@ struct Arguments {
     /// Plays only the seeds whose services share a database: a third of them.
     #[arg(long)]
     databases: bool,
-    /// Plays fleets that take system releases. Their seeds are unrelated to the others.
-    #[arg(long, conflicts_with_all = ["databases", "items", "rate"])]
-    systems: bool,
-    /// Leaves out definitions and secrets.
-    #[arg(long, conflicts_with_all = ["systems", "advice"])]
-    basic: bool,
-    /// Adds gates, alarms, freezes, percentages and zones, also with --systems.
-    #[arg(long, conflicts_with = "rate")]
-    gates: bool,
-    /// Adds hosts that change together, the fallback to stopping first, and urgent rollbacks.
-    #[arg(long, conflicts_with_all = ["systems", "rate"])]
-    fast: bool,
-    /// Adds probations, releases that crash or hang after their soak, and outages.
-    #[arg(long, conflicts_with_all = ["systems", "advice", "cron", "recoveries", "rate"])]
-    probation: bool,
-    /// Adds exclusive services, hosts that stand by, and moves of data.
-    #[arg(long, conflicts_with_all = ["systems", "advice", "basic", "rate"])]
-    data: bool,
-    /// Adds scheduled jobs, wrong wall clocks and recoveries.
-    #[arg(long, conflicts_with_all = ["systems", "advice", "basic", "rate"])]
-    cron: bool,
-    /// Adds lost logs, adoptions, restores, and the removal and reuse of a service. Its seeds are
-    /// unrelated to the others.
-    #[arg(long, conflicts_with_all = ["systems", "advice", "databases", "basic", "rate"])]
-    recoveries: bool,
-    /// Plays incidents with a modelled database, and an operator who only follows advice. Their
-    /// seeds are unrelated to the others.
-    #[arg(long, conflicts_with_all = ["databases", "systems", "gates", "rate"])]
-    advice: bool,
+    /// Lets each seed draw its own mix of the options below.
+    #[arg(long, conflicts_with_all = ["Mix", "databases", "rate"])]
+    mixed: bool,
+    #[command(flatten)]
+    mix: Mix,
     /// Prints only the broken promise and its seed, without shrinking the scenario.
     #[arg(long)]
     brief: bool,
@@ -109,7 +90,8 @@ struct Arguments {
     #[arg(long)]
     keep_going: bool,
     /// Prints how often each case occurred. A missing case is a failure from 2000 seeds on, or
-    /// from 500 with --gates, --advice, --cron, --data, --probation or --recoveries.
+    /// from 500 with --gates, --advice, --cron, --data, --probation or --recoveries, or from 6000 with
+    /// --mixed.
     #[arg(long)]
     coverage: bool,
     /// Measures fault-free rollouts per second on one core, with this many hosts.
@@ -122,24 +104,12 @@ struct Arguments {
 }
 
 impl Arguments {
+    fn mix(&self, seed: u64) -> Mix {
+        if self.mixed { Mix::draw(seed) } else { self.mix }
+    }
+
     fn scenario(&self, seed: u64) -> Scenario {
-        let scenario = if self.advice {
-            Scenario::with_advice(seed)
-        } else if self.basic {
-            Scenario::draw_basic(seed)
-        } else if self.recoveries {
-            Scenario::draw_small(seed)
-        } else if self.probation {
-            Scenario::draw_with_partners(seed)
-        } else {
-            Scenario::draw(seed)
-        };
-        let scenario = if self.gates { scenario.with_gates() } else { scenario };
-        let scenario = if self.fast { scenario.with_fast_rollouts() } else { scenario };
-        let scenario = if self.probation { scenario.with_probation() } else { scenario };
-        let scenario = if self.cron { scenario.with_jobs() } else { scenario };
-        let scenario = if self.recoveries { scenario.with_recoveries() } else { scenario };
-        let scenario = if self.data { scenario.with_data() } else { scenario };
+        let scenario = self.mix(seed).scenario(seed);
         match &self.items {
             Some(items) => scenario.with_only_items(items),
             None => scenario,
@@ -173,8 +143,9 @@ fn main() -> ExitCode {
             );
             return ExitCode::FAILURE;
         }
-        return print_trace(if arguments.systems {
-            system::run(seed, arguments.gates, true)
+        let mix = arguments.mix(seed);
+        return print_trace(if mix.systems {
+            system::run(seed, mix.gates, true)
         } else {
             replay(&arguments.scenario(seed))
         });
@@ -282,23 +253,7 @@ fn search(arguments: &Arguments) -> ExitCode {
         print_progress(&next, arguments.from, end, began, &totals);
     });
     let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let names = if arguments.data {
-        invariants::p27_data::NAMES
-    } else if arguments.recoveries {
-        world::recoveries::NAMES
-    } else if arguments.probation {
-        invariants::p26_probation::NAMES
-    } else if arguments.gates {
-        gates::NAMES
-    } else if arguments.advice {
-        world::advice::NAMES
-    } else if arguments.cron {
-        world::jobs::NAMES
-    } else if arguments.systems {
-        system::NAMES
-    } else {
-        coverage::ALL
-    };
+    let names = &if arguments.mixed { Mix::all_cases() } else { arguments.mix.cases().to_vec() };
     if arguments.coverage {
         totals.coverage.lines(names).iter().for_each(|line| println!("{line}"));
     }
@@ -310,17 +265,8 @@ fn search(arguments: &Arguments) -> ExitCode {
                 totals.rollouts,
                 began.elapsed().as_secs()
             );
-            let min_seeds = if arguments.gates
-                || arguments.advice
-                || arguments.cron
-                || arguments.probation
-                || arguments.data
-                || arguments.recoveries
-            {
-                gates::MIN_SEEDS
-            } else {
-                coverage::MIN_SEEDS
-            };
+            let min_seeds =
+                if arguments.mixed { mix::MIN_SEEDS } else { arguments.mix.min_seeds() };
             if arguments.coverage {
                 check_coverage(&totals.coverage, names, seeds_run >= min_seeds)
             } else {
@@ -335,7 +281,11 @@ fn search(arguments: &Arguments) -> ExitCode {
 }
 
 /// Prints the coverage gaps. They are a failure only if enough seeds were run.
-fn check_coverage(coverage: &Coverage, names: coverage::Names, has_enough_seeds: bool) -> ExitCode {
+fn check_coverage(
+    coverage: &Coverage,
+    names: &[coverage::Cases],
+    has_enough_seeds: bool,
+) -> ExitCode {
     let gaps = coverage.gaps(names);
     gaps.iter().for_each(|gap| println!("{gap}"));
     if gaps.is_empty() || !has_enough_seeds { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -358,7 +308,8 @@ fn run_worker(next: &AtomicU64, end: u64, arguments: &Arguments, totals: &Mutex<
         let Some(violation) = result.violation else { continue };
         if arguments.keep_going {
             println!(
-                "seed {seed}: {}: {}",
+                "seed {seed}{}: {}: {}",
+                arguments.mix(seed).flags(),
                 violation.promise,
                 violation.text.lines().next().unwrap_or_default()
             );
@@ -373,9 +324,10 @@ fn run_worker(next: &AtomicU64, end: u64, arguments: &Arguments, totals: &Mutex<
 
 /// Runs one seed, and turns a panic into a violation.
 fn run_seed(seed: u64, arguments: &Arguments) -> RunResult {
+    let mix = arguments.mix(seed);
     let simulate = || {
-        if arguments.systems {
-            system::run(seed, arguments.gates, false)
+        if mix.systems {
+            system::run(seed, mix.gates, false)
         } else {
             world::run(&arguments.scenario(seed), false)
         }
@@ -423,22 +375,9 @@ fn report(seed: u64, violation: &Violation, arguments: &Arguments) {
     if arguments.brief {
         return;
     }
-    let flags = [
-        (arguments.basic, " --basic"),
-        (arguments.recoveries, " --recoveries"),
-        (arguments.gates, " --gates"),
-        (arguments.advice, " --advice"),
-        (arguments.fast, " --fast"),
-        (arguments.probation, " --probation"),
-        (arguments.cron, " --cron"),
-        (arguments.data, " --data"),
-    ];
-    let flag = flags.map(|(is_set, flag)| if is_set { flag } else { "" }).concat();
-    if arguments.systems {
-        println!("to replay: cargo xtask sim --systems{flag} --replay {seed}");
-        return;
-    }
-    if violation.promise == "panic" {
+    let mix = arguments.mix(seed);
+    let flag = mix.flags();
+    if mix.systems || violation.promise == "panic" {
         println!("to replay: cargo xtask sim{flag} --replay {seed}");
         return;
     }

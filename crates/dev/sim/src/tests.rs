@@ -1,5 +1,7 @@
 //! A few seeds of each mode, and the seeds that have failed. `cargo xtask sim` runs long ranges.
 
+use std::collections::BTreeSet;
+
 use model::{
     Revision,
     fleet::{Fleet, Service},
@@ -31,6 +33,23 @@ fn assert_seeds_pass(mode: &str, seeds: u64) {
 #[test]
 fn service_seeds_pass() {
     assert_seeds_pass("", 20);
+}
+
+#[test]
+fn mixed_seeds_pass() {
+    assert_seeds_pass("--mixed", 20);
+}
+
+#[test]
+fn mixed_seeds_draw_exactly_the_valid_combinations() {
+    let drawn: BTreeSet<String> = (0..mix::MIN_SEEDS).map(|seed| Mix::draw(seed).flags()).collect();
+    let flags: BTreeSet<&str> = drawn.iter().flat_map(|it| it.split_whitespace()).collect();
+    let valid = (0..1 << flags.len()).filter_map(|bits: u32| {
+        let chosen = flags.iter().enumerate().filter(|(bit, _)| bits & (1 << bit) != 0);
+        let line = ["sim"].into_iter().chain(chosen.map(|(_, flag)| *flag));
+        Some(Arguments::try_parse_from(line).ok()?.mix.flags())
+    });
+    assert_eq!(drawn, valid.collect());
 }
 
 #[test]

@@ -21,7 +21,8 @@ use crate::{
 
 /// The commits of the releases that can be upgraded, oldest first. `demo::programs::Released` finds
 /// their binaries.
-pub(crate) const RELEASES: [&str; 5] = ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0", "aaa284c1"];
+pub(crate) const RELEASES: [&str; 6] =
+    ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0", "aaa284c1", "00653f6b"];
 pub(crate) const OLDER: &[&str] = RELEASES.split_at(RELEASES.len() - 1).0;
 pub(crate) const LAST: &[&str] = RELEASES.split_at(RELEASES.len() - 1).1;
 const PROGRAMS: [&str; 3] = ["deployinatord", "deployinatord-keeper", "deployinator"];

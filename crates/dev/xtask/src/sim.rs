@@ -15,20 +15,8 @@ use crate::{build, shell::Shell, verify::StepResult};
 pub(crate) const SIM: &str = "deployinator-sim";
 /// The recorded logs of the released fleet levels.
 const LOGS: &str = "crates/dev/sim/logs";
-/// The seed counts and options for `cargo verify`. Seeds with gates take longer, but reach their
-/// coverage sooner.
-const RUNS: [(&str, &[&str]); 10] = [
-    ("2000", &[]),
-    ("2000", &["--systems"]),
-    ("500", &["--gates"]),
-    ("500", &["--systems", "--gates"]),
-    ("500", &["--advice"]),
-    ("1000", &["--fast"]),
-    ("500", &["--cron"]),
-    ("500", &["--data", "--cron", "--fast"]),
-    ("500", &["--probation", "--fast"]),
-    ("1000", &["--recoveries", "--gates", "--cron", "--fast"]),
-];
+/// The seeds that every change must pass. Together, they must hit the cases of all modes.
+const CHECKED_SEEDS: [&str; 4] = ["--mixed", "--seeds", "9000", "--coverage"];
 
 /// Builds and execs the simulator. Returns only on failure.
 pub(crate) fn sim(shell: &Shell, args: &[OsString]) -> Result<ExitCode> {
@@ -43,17 +31,13 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let Some(binary) = executable(shell)? else {
         return Ok(StepResult::Failed { report: "the simulator was not built".to_owned() });
     };
-    let mut notes = Vec::new();
-    for (seeds, flags) in RUNS {
-        let mut command = Command::new(&binary);
-        command.args(flags).args(["--seeds", seeds, "--coverage"]).current_dir(shell.root());
-        let result = shell.run(command)?;
-        if !result.succeeded {
-            return Ok(StepResult::Failed { report: result.unprinted_output });
-        }
-        notes.extend(summary(&result.output));
+    let mut command = Command::new(&binary);
+    command.args(CHECKED_SEEDS).current_dir(shell.root());
+    let result = shell.run(command)?;
+    if !result.succeeded {
+        return Ok(StepResult::Failed { report: result.unprinted_output });
     }
-    Ok(StepResult::Passed { notes })
+    Ok(StepResult::Passed { notes: summary(&result.output).into_iter().collect() })
 }
 
 pub(crate) fn replay_command(shell: &Shell, binary: &Path) -> Command {

@@ -43,6 +43,7 @@ pub(super) fn probe_error(failure: ProbeFailure, mask: &crate::masking::Mask) ->
         ProbeFailure::Failed(message) => ProbeError::Service(printable(&message)),
         ProbeFailure::TimedOut(message) => ProbeError::TimedOut(printable(&message)),
         ProbeFailure::PartlyTimedOut(message) => ProbeError::PartlyTimedOut(printable(&message)),
+        ProbeFailure::ServerError(message) => ProbeError::ServerError(printable(&message)),
         ProbeFailure::Rejected(message) => ProbeError::Rejected(printable(&message)),
         ProbeFailure::Unreachable(message) => ProbeError::Unreachable(printable(&message)),
         ProbeFailure::NotRun(message) => ProbeError::NotRun(printable(&message)),

@@ -105,6 +105,10 @@ impl Definitions {
         self.lock().first().is_some_and(|(_, it)| it.probe.is_some())
     }
 
+    pub(super) fn hang_limit(&self) -> Option<std::time::Duration> {
+        self.lock().first()?.1.restart_if_hung
+    }
+
     pub(super) fn front_has_assets(&self) -> bool {
         self.lock().first().is_some_and(|(_, it)| it.assets.is_some())
     }

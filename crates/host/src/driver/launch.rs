@@ -138,6 +138,7 @@ impl World {
                 cgroup: self.cgroups.as_ref().ok().map(|delegation| delegation.base().to_owned()),
                 stop_signal: if serves { programs.stop_signal } else { StopSignal::Term },
                 kill_mode: if serves { programs.kill_mode } else { KillMode::default() },
+                restart_on_success: serves && definition.restart_on_success,
                 socket: (programs.holds_socket && serves).then_some(self.address),
                 container: container.map(Box::new),
             },

@@ -20,7 +20,7 @@ mod sides;
 mod staging_progress;
 mod world;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
 use model::{
     ServiceName,
@@ -76,6 +76,8 @@ pub struct MachineDeps {
     pub phase_changed: Arc<Notify>,
     /// The connection to the state machine for system releases, which can suspend this service.
     pub suspensions: Suspensions,
+    /// The services that must stop without a grant, because their data has moved away.
+    pub moved_data: watch::Receiver<BTreeSet<ServiceName>>,
     /// Stops the machine at once. The next run resumes from the ledger.
     pub stop: CancellationToken,
 }
@@ -130,6 +132,7 @@ pub async fn run(
         failures,
         phase_changed,
         suspensions,
+        mut moved_data,
         stop,
     } = deps;
 
@@ -148,6 +151,7 @@ pub async fn run(
     let mut assignments = assignments::Assignments::new(service.clone(), assignments);
     let mut requests = suspensions.requests.subscribe();
     requests.mark_changed();
+    moved_data.mark_changed();
     let mut next = Event::Booted;
     let mut last_warning = None;
 
@@ -171,6 +175,7 @@ pub async fn run(
         let is_restoring = machine.ledger().returning;
         failures
             .send_modify(|counts| counts.record(&next, sighting.borrow().as_ref(), is_restoring));
+        machine.set_hang_limit(world.definitions.hang_limit());
         for effect in machine.handle(next, clock::now()) {
             if reload_point_of(&effect)
                 .is_some_and(|point| settings.should_stop_machine(machine.ledger(), point))
@@ -267,6 +272,7 @@ pub async fn run(
                 Some(suspended) => Event::Suspend(suspended.get(&service).copied()),
                 None => Event::DeadlinePassed,
             },
+            Ok(()) = moved_data.changed() => Event::DataMoved(moved_data.borrow_and_update().contains(&service)),
             // The machine has nothing to do, but the status report must be rebuilt.
             Ok(()) = staging.changed() => Event::DeadlinePassed,
             Ok(()) = assets.changed() => Event::DeadlinePassed,

@@ -42,7 +42,8 @@ impl<P: Prober> Prober for Probers<P> {
         let probes = probes.map(|(number, prober)| async move {
             let result = prober.probe(spec, address_of(address, number)).await;
             if !matches!(result, Err(ProbeFailure::NotRun(_))) {
-                self.count.last_checks.record_probe(number, result.is_ok());
+                let serves = matches!(result, Ok(()) | Err(ProbeFailure::ServerError(_)));
+                self.count.last_checks.record_probe(number, serves);
             }
             (number, result)
         });
@@ -53,12 +54,20 @@ impl<P: Prober> Prober for Probers<P> {
         };
         let probed = join_all(probes).await;
         let has_answer = probed.iter().any(|(_, result)| {
-            matches!(result, Ok(()) | Err(ProbeFailure::Failed(_) | ProbeFailure::Rejected(_)))
+            matches!(
+                result,
+                Ok(())
+                    | Err(ProbeFailure::Failed(_)
+                        | ProbeFailure::Rejected(_)
+                        | ProbeFailure::ServerError(_))
+            )
         });
         let failed =
             probed.into_iter().filter_map(|(number, probed)| Some((number, probed.err()?)));
         // A busy instance must not hide a broken one. A probe that could not run says least.
         let rank = |(_, failure): &(usize, ProbeFailure)| match failure {
+            // It may count as a pass.
+            ProbeFailure::ServerError(_) => 3,
             ProbeFailure::NotRun(_) => 2,
             ProbeFailure::TimedOut(_) => 1,
             _ => 0,
@@ -72,6 +81,7 @@ impl<P: Prober> Prober for Probers<P> {
             ProbeFailure::NotRun(_) => ProbeFailure::NotRun(message),
             ProbeFailure::TimedOut(_) if !has_answer => ProbeFailure::TimedOut(message),
             ProbeFailure::TimedOut(_) => ProbeFailure::PartlyTimedOut(message),
+            ProbeFailure::ServerError(_) => ProbeFailure::ServerError(message),
             ProbeFailure::Rejected(_) => ProbeFailure::Rejected(message),
             ProbeFailure::Unreachable(_) if !has_answer => ProbeFailure::Unreachable(message),
             _ => ProbeFailure::Failed(message),

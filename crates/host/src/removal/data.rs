@@ -17,7 +17,8 @@ fn folders(state: &Path, service: &ServiceName) -> [PathBuf; 2] {
 }
 
 /// The folders that have data.
-pub(super) fn list(state: &Path, service: &ServiceName) -> Vec<String> {
+#[must_use]
+pub fn list(state: &Path, service: &ServiceName) -> Vec<String> {
     let used = folders(state, service).into_iter().filter(|it| it.exists() && data::has_data(it));
     used.map(|folder| folder.display().to_string()).collect()
 }

@@ -94,6 +94,7 @@ impl Fixture {
     /// runs.
     async fn start(&self, ledger: &Ledger, signatures: Vec<Signature>) -> GuardedStore<FakeStore> {
         let assignment = ServiceAssignment {
+            data_receipt: None,
             held_by_system: false,
             falls_back: false,
             incarnation: Default::default(),

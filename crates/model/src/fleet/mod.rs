@@ -49,7 +49,7 @@ pub use self::{
         adoption::{Adoption, UNPROVEN_MIGRATION},
         checkpoint::{Checkpoint, Holdings, Safeguards, Summary},
         disks::Disk,
-        levels::{LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, SUPPORTED_LEVEL, UnsupportedLevel},
+        levels::{LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, SUPPORTED_LEVEL, UnsupportedLevel},
         mock_upgrade::{support_next_level, supported_level},
         recovery::{Predecessor, RebuildParams},
         saved::Checkpoints,
@@ -80,13 +80,19 @@ pub use self::{
     },
     gates::{Approval, Freeze, Gating, Rights},
     hosts::{
-        Availability, Declaration, Host, HostService, data_host::DataHost, enrolment::Enrolment,
+        Availability, Declaration, Host, HostService,
+        data_host::DataHost,
+        data_receipt::{DataReceipt, ReceiptState},
+        enrolment::Enrolment,
     },
     jobs::{
         AssignedJobs, Job, JobEnd, JobReport, JobResult, JobRun, JobStep, JobTrigger, JobWait,
         moves::JobLinks,
     },
-    presence::removal::{AssignedRemoval, Removal, RemovalRequest, RemovalState},
+    presence::{
+        kept_data::KeptData,
+        removal::{AssignedRemoval, Removal, RemovalRequest, RemovalState},
+    },
     probation::{LateFailure, Probation, ProbationState, RollbackObstacle},
     releases::{
         channel::{CHANNELS_KEPT, ChannelReading, ChannelState, ResolvedContent},
@@ -136,6 +142,9 @@ pub struct Fleet {
     pub level: u32,
     /// All enrolled hosts, and a bounded number of departed ones.
     pub hosts: BTreeMap<HostId, Arc<Host>>,
+    /// The removed hosts that may not enrol again, each with the known ids of its state directory.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    lost_hosts: BTreeMap<HostId, Vec<String>>,
     /// Every service that a host ever declared.
     pub services: BTreeMap<ServiceName, Service>,
     /// The last events, oldest first.
@@ -219,7 +228,21 @@ impl Fleet {
                 self.depart(host, &Evidence::Removed(self.stored_operator(by)), writer)
             }
             Mutation::Depart { host, evidence } => self.depart(host, evidence, writer),
+            Mutation::SetLost { host, is_lost, by } => {
+                self.check_readable(mutation)?;
+                self.set_lost(host, *is_lost, self.stored_operator(by), writer)
+            }
             Mutation::MarkSilent { host } => self.mark_silent(host, writer),
+            Mutation::LogReverted { host } => {
+                self.check_readable(mutation)?;
+                let by = Operator::new(
+                    host.as_str(),
+                    "its log went back, as after a restore of its disk",
+                );
+                let action = "copy the log again".into();
+                writer.emit(None, None, Some(host), EventKind::OperatorAction { action, by });
+                Ok(Reply::Done)
+            }
             Mutation::Report { host, service, report } => {
                 self.check_readable(mutation)?;
                 if let Report::Disk(holdings) = report {
@@ -234,6 +257,9 @@ impl Fleet {
             Mutation::Request { service, by, request } => {
                 self.check_not_replaced()?;
                 self.check_readable(mutation)?;
+                if let Some(expected) = &by.expected_policy {
+                    self.context(service, writer)?.check_expected_policy(expected, request)?;
+                }
                 let (basis, rights, by) =
                     (by.basis, by.rights, Operator { basis: None, ..self.stored_operator(by) });
                 self.check_approver(request, &by)?;

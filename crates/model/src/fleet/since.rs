@@ -140,3 +140,32 @@ pub const FORMER_FOLDERS: u32 = 6;
 pub const DATA_HOSTS: u32 = 6;
 /// A push records the subject of its commit.
 pub const COMMIT_SUBJECTS: u32 = 6;
+
+// Release 0.7.0
+
+/// A rollout takes in the hosts that lack its target before it completes.
+pub const STRAGGLERS: u32 = 7;
+/// A request can name the policy that its caller saw.
+pub const POLICY_PRECONDITIONS: u32 = 7;
+/// An event records that a member's log went back.
+pub const REVERTED_LOGS: u32 = 7;
+/// A host that was removed as lost cannot enrol until an operator allows it.
+pub const LOST_HOSTS: u32 = 7;
+/// A recovery tells the drain of a data transfer from an operator's.
+pub const LOST_TRANSFERS: u32 = 7;
+/// Hosts save what protects the data of a removed service.
+pub const KEPT_DATA: u32 = 7;
+/// An open rollout does not open the way back while a lost log's migration may still run.
+pub const UNSETTLED_ROLLBACKS: u32 = 7;
+/// A migration's downtime follows from the exclusive releases that hosts run, or may still get.
+pub const RUNNING_EXCLUSIVES: u32 = 7;
+/// A data host stands by if its disk is from before it got the data.
+pub const RESTORED_DATA_HOSTS: u32 = 7;
+/// A probation outlasts other rollouts, and its rollback skips unproven releases.
+pub const RELEASE_PROBATIONS: u32 = 7;
+/// A push warns if its failure would not be rolled back.
+pub const ROLLBACK_WARNINGS: u32 = 7;
+/// After the fallback's second attempt has failed to start, a probed old release needs no soak.
+pub const QUICK_REVERTS: u32 = 7;
+/// The keys `probe.lenient`, `restart_if_hung` and `restart_on_success`.
+pub const HEALTH_KEYS: u32 = 7;

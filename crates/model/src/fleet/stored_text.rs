@@ -292,6 +292,7 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
         }
         Rejection::NoDataHost { service } => format!("{service} has no data host"),
         Rejection::DataInUse { service, host } => format!("{host} uses the data of {service}"),
+        Rejection::HostLost { host } => format!("{host} was removed as lost"),
         Rejection::NoDiskAhead { .. } => "no such disk is ahead of the log".into(),
         Rejection::RemovalBeforeContract { service } => {
             format!("the contract of {service} has not run")

@@ -34,6 +34,8 @@ pub enum Event {
     },
     /// The system machine suspends the service under this fence, or resumes it with `None`.
     Suspend(Option<Fence>),
+    /// Whether this host has no leader, and knows that the service's data has moved away.
+    DataMoved(bool),
     /// A proposed report was committed and answered.
     ReportAnswered {
         id: ReportId,
@@ -116,6 +118,8 @@ pub enum ProbeError {
     Service(String),
     /// The service runs, but the probe does not fit it, as with a redirect or a wrong path.
     Rejected(String),
+    /// A lenient probe got a status of 500 or more. That fails only a new release.
+    ServerError(String),
     /// The service did not answer in time. It may only be busy.
     TimedOut(String),
     /// Some instances did not answer in time, and the others passed.
@@ -132,6 +136,7 @@ impl ProbeError {
         match self {
             Self::Service(why)
             | Self::Rejected(why)
+            | Self::ServerError(why)
             | Self::TimedOut(why)
             | Self::PartlyTimedOut(why)
             | Self::Unreachable(why)

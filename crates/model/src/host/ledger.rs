@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{Batches, Phase, ReportId, Sides, Step, change::RevertPath};
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId, Revision,
-    fleet::{COMPLETED_KEPT, Order, PhaseKind, Report, ServiceAssignment},
+    fleet::{COMPLETED_KEPT, DataReceipt, Order, PhaseKind, Report, ServiceAssignment},
 };
 
 /// The number of migrations to remember, in case the cluster loses them in a recovery.
@@ -42,6 +42,9 @@ pub struct Ledger {
     /// Earlier migration grants, oldest first and one for each release. Used for cluster recovery.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub migrated_before: VecDeque<(Fence, Release)>,
+    /// Written when this host last became the service's data host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_receipt: Option<DataReceipt>,
     /// Reports that the fleet has not answered yet, in order.
     pub reports: VecDeque<PendingReport>,
     pub last_report: ReportId,
@@ -166,7 +169,8 @@ pub struct Change {
     /// `None` if all instances change together.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batches: Option<Batches>,
-    /// The change suspends the service for a system change, and is not reported to the fleet.
+    /// The change is not reported to the fleet: it suspends the service for a system change, or
+    /// stops a copy whose data has moved away.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub for_system: bool,
 }

@@ -3,7 +3,8 @@
 //!
 //! Guarantees:
 //! - Every change and every rollback takes its steps in the order of P4.
-//! - The service is disrupted only under a grant that the fleet has just confirmed.
+//! - The service is disrupted only under a grant that the fleet has just confirmed, or because
+//!   its data has moved away.
 //! - A change that has begun finishes without any response from the fleet.
 //! - After a crash at any point, the machine resumes from the [`Ledger`] and from new observations
 //!   (P8).
@@ -15,6 +16,7 @@ mod beside;
 mod change;
 mod effect;
 mod event;
+mod hangs;
 mod instances;
 mod ledger;
 mod migration;
@@ -41,13 +43,16 @@ pub use self::{
 use self::{
     change::{Prestart, Suspension},
     instances::{Monitor, Monitors},
-    observation::{Observations, Wait},
+    observation::{Observations, Survivors, Wait},
     reporting::Reports,
     retries::{Call, Calls},
     staging::Staging,
     steady_state::Watch,
 };
-use crate::{Policy, Release, Revision, Timestamp, fleet::ServiceAssignment};
+use crate::{
+    Policy, Release, Revision, Timestamp,
+    fleet::{DataReceipt, ReceiptState, ServiceAssignment},
+};
 
 /// Maximum size of the program output attached to a report.
 pub const TAIL_LIMIT_BYTES: usize = 16 * 1024;
@@ -92,12 +97,15 @@ pub struct Host {
     other_wait: Wait,
     calls: Calls,
     monitors: Monitors,
+    stall_survivors: Survivors,
     staging: Staging,
     prestart: Prestart,
     reports: Reports,
     watch: Watch,
     migration: migration::Run,
     suspension: Suspension,
+    has_data_moved: bool,
+    hang_limit: Option<Duration>,
 }
 
 impl Host {
@@ -118,12 +126,15 @@ impl Host {
             other_wait: Wait::default(),
             calls: Calls::default(),
             monitors: Monitors::default(),
+            stall_survivors: Survivors::new(),
             staging: Staging::default(),
             prestart: Prestart::default(),
             reports: Reports::default(),
             watch: Watch::default(),
             migration: migration::Run::default(),
             suspension: Suspension::default(),
+            has_data_moved: false,
+            hang_limit: None,
         }
     }
 
@@ -182,6 +193,7 @@ impl Host {
             Event::Booted => self.boot(now),
             Event::DeadlinePassed => {}
             Event::Suspend(fence) => self.request_suspension(fence),
+            Event::DataMoved(has_moved) => self.has_data_moved = has_moved,
             Event::Assigned { revision, assignment } => self.assign(revision, *assignment, now),
             Event::ReportAnswered { id, answer, took } => {
                 self.on_report_answered(id, answer, took, now);
@@ -237,10 +249,24 @@ impl Host {
         self.calls.prestart.schedule(now);
     }
 
-    fn assign(&mut self, revision: Revision, assignment: ServiceAssignment, now: Timestamp) {
+    fn assign(&mut self, revision: Revision, mut assignment: ServiceAssignment, now: Timestamp) {
         if self.assigned.as_ref().is_some_and(|(newest, _)| revision < *newest) {
             return self.log(format!("ignored an outdated assignment of revision {revision}"));
         }
+        match assignment.data_receipt {
+            Some(ReceiptState::Awaited { since })
+                if self.ledger.data_receipt.is_none_or(|own| own.since < since) =>
+            {
+                self.ledger_mut().data_receipt = Some(DataReceipt { since, written: now });
+            }
+            // P27: nothing may start on a disk from before this host got the data.
+            Some(ReceiptState::Recorded(receipt)) if receipt.is_missing_from(&self.ledger) => {
+                (assignment.change, assignment.migrate) = (None, None);
+                assignment.parked = true;
+            }
+            _ => (),
+        }
+
         let expected_overlap = self.expects_overlap();
         // P4: after a restart, a lagging replica may lack the grant, and with it the release's soak.
         let predates_change = self.ledger.change.as_ref().is_some_and(|change| {
@@ -311,7 +337,11 @@ impl Host {
     /// Advances the state as far as possible without another event.
     fn make_progress(&mut self, now: Timestamp) {
         self.update_soak_timer(now);
-        self.follow_suspension(now);
+        if self.has_data_moved {
+            self.stop_old_copy(now);
+        } else {
+            self.follow_suspension(now);
+        }
         self.merge_for_maintenance(now);
         // The bound is never reached: a change has at most a dozen steps, and one event never
         // repeats a step.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{
     Denied, Effect, Host, Instances, Process, Side, TargetHealth, Ticket,
+    hangs::Hangs,
     observation::{Liveness, Restarts, describe_target_health},
     retries::KEEPER_BACKOFF,
 };
@@ -37,6 +38,7 @@ pub(super) struct Watch {
     /// to a busy process, not to the release.
     is_blame_deferred: bool,
     pub(super) restarts: Restarts,
+    pub(super) hangs: Hangs,
     /// The last process that has passed a probe.
     pub(super) healthy_process: Option<(u32, u32)>,
 }
@@ -61,6 +63,7 @@ impl Host {
         let serves = self.ledger.serving.is_some();
         self.watch.availability = Some(if serves { Availability::In } else { Availability::Out });
         (self.watch.why, self.watch.is_blame_deferred) = (None, false);
+        self.watch.hangs = Hangs::default();
         self.schedule_checks(now);
     }
 
@@ -151,6 +154,7 @@ impl Host {
             return;
         }
         self.expire_stalls(now);
+        self.restart_if_hung(now);
         self.continue_return_to_service(now);
         let Some(Assessment { availability, cause, reason }) = self.assess(now) else { return };
         let before = self.watch.availability.replace(availability);
@@ -219,7 +223,7 @@ impl Host {
         match self.liveness(&serving.id, None) {
             Liveness::Running => {}
             Liveness::Exited(exit) => {
-                let cause = stalls.attribute(exit.cause(), limit, now);
+                let cause = self.cause_of_exit(exit, now);
                 return unavailable(
                     cause,
                     format!("{}{}", self.describe_process_exit(exit), stalls.suffix()),

@@ -18,10 +18,8 @@ impl ServicePlanner<'_> {
         if !self.is_unblocked(None, schema_check) || self.service.stopped().is_some() {
             return;
         }
-        let active = self
-            .service
-            .active()
-            .filter(|active| active.paused.is_none() && active.accepts_joiners());
+        let unpaused = self.service.active().filter(|active| active.paused.is_none());
+        let active = unpaused.filter(|active| self.view.accepts_joiners(active));
         let unfinished = active.into_iter().flat_map(Self::unfinished_wave_hosts);
         if self.sightings.first_report_wait(unfinished.clone(), self.now).is_some() {
             return; // The hold is already recorded.
@@ -48,8 +46,15 @@ impl ServicePlanner<'_> {
             if !free || self.is_silent(host) || (self.is_in_rollout(host) && !cannot_wait) {
                 continue;
             }
-            if let Some(active) = adopting_rollout.filter(|_| self.sightings.has_reported(host)) {
-                self.steps.push(Step::Adopt { rollout: active.id, host: host.clone() });
+            // A host that runs nothing must not wait for the canary: it gets the completed release.
+            let can_wait = host_service.current.is_some();
+            let rejoined = unpaused.filter(|active| {
+                (can_wait || active.is_undo()) && self.view.rejoins(active, host, host_service)
+            });
+            if let Some(active) = adopting_rollout.or(rejoined)
+                && self.sightings.has_reported(host)
+            {
+                self.adopt(active, host, host_service);
                 continue;
             }
             let needs_new_release = self.is_down_and_quarantined(host_service);
@@ -97,7 +102,10 @@ impl ServicePlanner<'_> {
                 );
                 continue;
             }
-            if !self.is_responsive(None, host) || self.awaits_system(host, host_service) {
+            if !self.is_responsive(None, host)
+                || self.awaits_system(host, host_service)
+                || self.awaits_disks()
+            {
                 continue;
             }
             if let Some(left) = self.sightings.retry_in(self.name, host, self.now) {
@@ -119,6 +127,31 @@ impl ServicePlanner<'_> {
             {
                 self.steps.push(Step::Converge { host: host.clone() });
             }
+        }
+    }
+
+    /// P27: after a recovery, a host that has not reported yet may know that the data has moved.
+    fn awaits_disks(&mut self) -> bool {
+        let hosts = self.members().map(|(host, _)| host);
+        let left = self.sightings.first_report_wait(hosts, self.now);
+        if left.is_none() || self.service.data_host().is_none() {
+            return false;
+        }
+        self.hold_until(None, HoldReason::LeaderLearning, left);
+        true
+    }
+
+    /// Adds the host to the rollout. A new host must have staged the target, so that one which
+    /// cannot, for example without the secrets, does not keep the rollout open.
+    fn adopt(&mut self, rollout: &Rollout, host: &HostId, host_service: &HostService) {
+        let is_optional = self.view.covers_stragglers(rollout)
+            && rollout.is_proven()
+            && !self.view.is_straggler(rollout, host, host_service);
+        match &rollout.target {
+            Some(target) if is_optional && !self.is_staged(host, target) => {
+                self.hold(None, self.why_not_staged(host, target));
+            }
+            _ => self.steps.push(Step::Adopt { rollout: rollout.id, host: host.clone() }),
         }
     }
 

@@ -27,6 +27,7 @@ mod probation;
 mod rolling;
 pub mod sightings;
 mod staging;
+mod stragglers;
 mod system;
 #[cfg(test)]
 mod tests;

@@ -103,6 +103,8 @@ pub(super) fn preview_with_limit(
         sequence: 0,
     };
     sandbox.sightings.readings.is_preview = true;
+    // The simulated hosts run only what the log records.
+    sandbox.sightings.serving.clear();
     let request = Request::Push {
         release: release.clone(),
         policy: policy.cloned(),
@@ -141,9 +143,7 @@ pub(super) fn preview_with_limit(
 
     let mut simulation = Simulation { sandbox, rollout, previews };
     simulation.for_each(|it| it.hold_for_first_reports(sightings));
-    let end = simulation.run(work_left);
-    simulation.for_each(|it| it.finish(&end, accepted));
-    Ok(simulation.previews)
+    Ok(simulation.finish(work_left, accepted))
 }
 
 fn start(
@@ -188,6 +188,24 @@ impl Sandbox<'_> {
         let at = WallTime::default();
         let revision = Revision(self.fleet.revision.0 + 1);
         self.fleet.apply(revision, &Command { proposer, sequence, at, mutation })
+    }
+
+    /// Lets all remaining hosts change at once, unless hosts that stay out block the real rollout.
+    fn lift_limits(&mut self) {
+        let stay_out = self.fleet.hosts_declaring(self.service).filter(|(host, record)| {
+            record.counts_toward_capacity()
+                && (self.silent.contains(*host) || record.parked.is_some() || record.is_stuck())
+        });
+        let has_capacity = stay_out.count() < self.fleet.max_unavailable(self.service) as usize;
+
+        let Some(Service { policy, .. }) = self.fleet.services.get_mut(self.service) else {
+            return;
+        };
+        policy.wave = None;
+        policy.wave_percent = None;
+        if has_capacity {
+            policy.max_unavailable_percent = Some(100);
+        }
     }
 
     fn service(&self) -> &Service {

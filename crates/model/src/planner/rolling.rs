@@ -63,12 +63,13 @@ impl<'a> ServicePlanner<'a> {
     fn soak_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
         let policy = &self.service.policy;
         let is_gated = self.view.is_gated(rollout);
-        if later.is_empty() && !(is_gated && rollout.is_proven()) {
+        let is_last = later.is_empty() && !self.has_straggler(rollout);
+        if is_last && !(is_gated && rollout.is_proven()) {
             return self.finish(rollout);
         }
         // Each host has already soaked individually, so the last wave soaks only to give alarms
         // time to fire.
-        let soaks = rollout.has_canary() && !(later.is_empty() && policy.alarms.is_empty());
+        let soaks = rollout.has_canary() && !(is_last && policy.alarms.is_empty());
         let wave = rollout.waves.saturating_sub(1);
         let elapsed =
             self.sightings.elapsed(self.name, rollout.id, Timer::WaveSoak(wave), self.now);
@@ -76,7 +77,7 @@ impl<'a> ServicePlanner<'a> {
         if soaks && !left.is_zero() {
             return self.hold_until(Some(rollout), HoldReason::WaveSoak { wave }, Some(left));
         }
-        if later.is_empty() && self.awaits_busy_host(rollout) {
+        if is_last && self.awaits_busy_host(rollout) {
             return;
         }
 
@@ -417,7 +418,9 @@ impl<'a> ServicePlanner<'a> {
             (false, true) => Step::GiveUp { rollout: rollout.id },
             (false, false) => return self.hold(Some(rollout), HoldReason::NoHosts),
         };
-        self.steps.push(step);
+        if !matches!(step, Step::Complete { .. }) || !self.awaits_stragglers(rollout) {
+            self.steps.push(step);
+        }
     }
 
     /// Fails a rollback whose capacity is entirely held by stuck hosts, because it would otherwise

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     HostId, ReleaseId, RolloutId, ServiceName, Timestamp,
-    fleet::{Fleet, Rollout, Timer},
+    fleet::{Fleet, PhaseKind, Rollout, Timer},
     host::{Sighting, Symptom},
     time::WallTime,
 };
@@ -38,6 +38,10 @@ pub struct Sightings {
     abandoned: BTreeMap<(ServiceName, HostId), (u32, Timestamp)>,
     /// The failing releases in each host's last status report.
     symptoms: BTreeMap<(ServiceName, HostId), (ReleaseId, Symptom)>,
+    /// The services whose last probe got no answer.
+    pub(super) unanswered: BTreeSet<(ServiceName, HostId)>,
+    /// The services that were steady on a release in each host's last status report.
+    pub(super) serving: BTreeSet<(ServiceName, HostId)>,
     shared_assets: BTreeMap<(ServiceName, HostId), BTreeSet<ReleaseId>>,
     holds: BTreeMap<HoldKey, Timestamp>,
     voters: BTreeSet<HostId>,
@@ -60,6 +64,17 @@ impl Stopwatch {
     fn new(committed: Duration, running_since: Option<Timestamp>) -> Self {
         Self { accumulated: committed, running_since, committed }
     }
+
+    fn set_stopped(&mut self, stops: bool, now: Timestamp) {
+        match (stops, self.running_since) {
+            (false, None) => self.running_since = Some(now),
+            (true, Some(since)) => {
+                self.accumulated += now.since(since);
+                self.running_since = None;
+            }
+            _ => (),
+        }
+    }
 }
 
 impl Sightings {
@@ -77,6 +92,8 @@ impl Sightings {
             stopwatches: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             symptoms: BTreeMap::new(),
+            unanswered: BTreeSet::new(),
+            serving: BTreeSet::new(),
             shared_assets: BTreeMap::new(),
             holds: BTreeMap::new(),
             voters: BTreeSet::new(),
@@ -131,10 +148,25 @@ impl Sightings {
     /// Records one service's part of a status report.
     pub fn record_health(&mut self, service: &ServiceName, host: &HostId, report: &Sighting) {
         let key = (service.clone(), host.clone());
+        if report.release.is_some() && report.phase == PhaseKind::Steady {
+            self.serving.insert(key.clone());
+        } else {
+            self.serving.remove(&key);
+        }
+        if report.health.may_hang {
+            self.unanswered.insert(key.clone());
+        } else {
+            self.unanswered.remove(&key);
+        }
         match (&report.release, report.health.symptom) {
             (Some(release), Some(symptom)) => self.symptoms.insert(key, (release.clone(), symptom)),
             _ => self.symptoms.remove(&key),
         };
+    }
+
+    /// Whether the host runs the service, or has not reported yet.
+    pub(super) fn may_serve(&self, service: &ServiceName, host: &HostId) -> bool {
+        !self.has_reported(host) || self.serving.contains(&(service.clone(), host.clone()))
     }
 
     /// Records whose assets a host has shared. Returns whether that has changed.
@@ -233,6 +265,7 @@ impl Sightings {
     /// Starts, stops and removes timers to match the fleet's state. Call it before each plan.
     pub fn observe(&mut self, fleet: &Fleet, now: Timestamp) {
         self.readings.observe(fleet, now);
+        self.serving.retain(|(_, host)| fleet.hosts.contains_key(host));
         let mut wanted = BTreeSet::new();
         for (name, service) in &fleet.services {
             if let Some(contract) = service.contract() {
@@ -240,12 +273,21 @@ impl Sightings {
                 wanted.insert(key.clone());
                 self.stopwatches.entry(key).or_insert(Stopwatch::new(contract.waited, Some(now)));
             }
-            if let Some((push, probation)) = service.running_probation() {
-                let key = (name.clone(), push.id, Timer::Probation);
+            let watched = match (service.running_probation(), service.retrial()) {
+                (Some((push, probation)), _) => Some((push, Timer::Probation, probation.watched())),
+                (None, Some((push, _))) if self.serves_well(fleet, push, now) => {
+                    Some((push, Timer::Retrial, Duration::ZERO))
+                }
+                _ => None,
+            };
+            if let Some((push, timer, committed)) = watched {
+                let stops = fleet.pauses_probation(push)
+                    || fleet.stopped_on_probation(push).is_some()
+                    || self.fails_during_rollout(fleet, push, now);
+                let key = (name.clone(), push.id, timer);
                 wanted.insert(key.clone());
-                self.stopwatches
-                    .entry(key)
-                    .or_insert(Stopwatch::new(probation.watched(), Some(now)));
+                let watch = self.stopwatches.entry(key).or_insert(Stopwatch::new(committed, None));
+                watch.set_stopped(stops, now);
             }
             for rollout in [service.active(), service.next()].into_iter().flatten() {
                 let awaits_transfer = rollout.has_no_hosts()
@@ -265,14 +307,7 @@ impl Sightings {
                     if std::mem::replace(&mut watch.committed, fresh.committed) > fresh.committed {
                         *watch = fresh;
                     }
-                    match (stops, watch.running_since) {
-                        (false, None) => watch.running_since = Some(now),
-                        (true, Some(since)) => {
-                            (watch.accumulated, watch.running_since) =
-                                (watch.accumulated + now.since(since), None);
-                        }
-                        _ => (),
-                    }
+                    watch.set_stopped(stops, now);
                 }
             }
         }
@@ -282,6 +317,7 @@ impl Sightings {
         self.last_report.retain(|host, _| is_present(host));
         self.shared_assets.retain(|(_, host), _| is_present(host));
         self.symptoms.retain(|(_, host), _| is_present(host));
+        self.unanswered.retain(|(_, host)| is_present(host));
         self.first_seen.retain(|host, _| is_present(host));
         for (host, _) in fleet.present() {
             self.first_seen.entry(host.clone()).or_insert(now);

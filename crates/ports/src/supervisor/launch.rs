@@ -49,6 +49,9 @@ pub struct ExecOptions {
     /// older keeper refuses an unknown option.
     #[serde(default, skip_serializing_if = "KillMode::is_default")]
     pub kill_mode: KillMode,
+    /// Exit code 0 starts the program again at once, and is not reported. Services only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restart_on_success: bool,
     /// The address of a socket that the supervisor keeps open across restarts. Services only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub socket: Option<SocketAddr>,

@@ -27,7 +27,12 @@ pub struct Features {
 
 impl Features {
     pub(crate) fn for_new_site() -> Self {
-        Self { compresses: true, has_access_log: true, ..Self::default() }
+        Self {
+            compresses: true,
+            has_access_log: true,
+            hold: Some(Hold::DEFAULT),
+            ..Self::default()
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -98,6 +103,13 @@ impl Site {
             let target = self.served_domains().min_by_key(|to| bare(to) != bare(from))?;
             Some((from, target))
         })
+    }
+
+    pub(crate) fn retry_advice(&self) -> Option<String> {
+        let service = &self.service;
+        self.features.hold.is_none().then(|| format!(
+            "Caddy repeats a GET that has crashed {service}, on every host. To prevent that: `deployinator setup --service {service} --hold 3s`"
+        ))
     }
 
     /// A line for the summary of `setup`, unless the site has no feature.

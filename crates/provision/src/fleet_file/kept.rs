@@ -91,7 +91,7 @@ fn kept_in_site(name: &str, current: &SiteTable, own: Option<&SiteTable>) -> Vec
             "front host {host}: `deployinator setup --service {name} --no-front {host}`"
         ));
     }
-    if current.hold.is_some() && own.hold.is_none() {
+    if current.hold.is_some_and(|hold| hold != crate::caddy::Hold::DEFAULT) && own.hold.is_none() {
         lines.push(format!(
             "the hold of {name}: `deployinator setup --service {name} --disable hold`"
         ));

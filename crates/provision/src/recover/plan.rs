@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use api::{Failure, Stale, v1::StatusResponse};
+use api::{
+    Failure, Stale,
+    refusal::lost_host_hint,
+    v1::{Notice, StatusResponse},
+};
 use model::{HostId, ServiceName};
 
 use super::{
@@ -25,6 +29,7 @@ pub enum Step {
     DiscardLog(HostId),
     RestoreMajority,
     Remove(HostId),
+    KeepOut(HostId),
     Rejoin,
     TakeBack(HostId),
     Grant { host: HostId, service: ServiceName, secrets: String },
@@ -47,6 +52,7 @@ impl fmt::Display for Step {
             Self::DiscardLog(host) => format!("discard the changes that only the log of {host} has"),
             Self::RestoreMajority => "unless a majority answers, rebuild the cluster from the remaining logs or disks; the latest changes may be lost, and rollouts pause".into(),
             Self::Remove(host) => format!("remove {host}, and release its locks; its persistent folders are not copied"),
+            Self::KeepOut(host) => format!("keep {host} out if it returns"),
             Self::Rejoin => "let any host that has lost its log join again, with the secrets that it had".into(),
             Self::TakeBack(host) => format!("take {host} back, with the settings that it has missed"),
             Self::Grant { host, service, secrets } => format!("grant {host} the secrets of {service}: {secrets}"),
@@ -76,6 +82,49 @@ impl Plan {
 
     pub(super) fn has(&self, name: &HostId) -> bool {
         self.hosts().any(|it| it.name == *name)
+    }
+
+    /// Names the hosts that are up, do not follow the log or the record, and are not repaired by
+    /// this plan. They do not delay another repair.
+    pub(super) fn check_bystanders(
+        &mut self,
+        status: &StatusResponse,
+        serial: u64,
+    ) -> Result<(), Failure> {
+        let mut problems = Vec::new();
+        for Surveyed { name, host, .. } in &self.survivors {
+            if status.hosts_with_notice(Notice::LAGGING).any(|it| it == name.as_str()) {
+                let next = format!(
+                    "check that the leader can reach its agent. If so, compare `deployinator history` there and on another host. To discard the changes that only its log has: `deployinator recover {} --keep OTHER_HOST`",
+                    host.ssh
+                );
+                problems.push((format!("{name} {}", Notice::LAGGING), next));
+            }
+        }
+        for name in status.hosts_with_notice(Notice::RETURNED) {
+            if self.hosts().all(|it| it.name.as_str() != name) {
+                problems.push((format!("{name} {}", Notice::RETURNED), lost_host_hint(name)));
+            }
+        }
+
+        let has_outage = status.services.iter().any(super::is_down)
+            || status.hosts_with_notice(Notice::NO_VISITORS).next().is_some();
+        for Surveyed { name, host, .. } in &self.survivors {
+            let is_outdated = host.facts.record.as_ref().is_some_and(|it| it.serial < serial);
+            if has_outage && is_outdated && self.steps.is_empty() {
+                let cause = format!("a service is down, and {name} has outdated settings");
+                let next = "review the changes with `deployinator setup --dry-run`, then run `deployinator setup`";
+                problems.push((cause, next.into()));
+            }
+        }
+
+        for (cause, next) in problems {
+            if self.steps.is_empty() {
+                return refuse(cause, &next);
+            }
+            self.notes.push(format!("{cause}: {next}"));
+        }
+        Ok(())
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::Failure;
+use api::{Failure, v1::Notice};
 use model::{HostId, ServiceName, fleet::since};
 
 use super::{
@@ -121,7 +121,12 @@ impl Planner<'_> {
             && is_elsewhere
             && agent.forming.cluster().is_some_and(|it| !ancestors.contains(it));
         let is_second_cluster = is_elsewhere && surveyed.has_majority();
+        let mut lagging = self.reference.agent.status.hosts_with_notice(Notice::LAGGING);
+        // It may have the only intact log, so the user must choose another one.
+        let replaces_log =
+            is_named && self.args.keep.is_some() && lagging.any(|it| it == name.as_str());
         let has_left = has_other_ca
+            || replaces_log
             || self.survey.record.is_returning(host)
             || (has_majority && !is_member)
             || has_own_history
@@ -162,7 +167,7 @@ impl Planner<'_> {
         self.check_usable(surveyed, !is_named && (replaces_ca || agent.is_expired))?;
 
         let was_reset = self.reference.agent.log.was_reset(surveyed);
-        let is_detached = has_left && (has_other_ca || is_elsewhere || was_reset);
+        let is_detached = has_left && (has_other_ca || is_elsewhere || was_reset || replaces_log);
         if is_detached && has_majority {
             self.check_discard(surveyed, has_own_history)?;
         }
@@ -367,6 +372,13 @@ impl Planner<'_> {
             }
         }
         check_lost(self.survey, self.args, absent.iter())?;
+        if self.reference.agent.status.fleet_level >= since::LOST_HOSTS {
+            let is_unmarked =
+                |name: &&HostId| !absent.contains(name) && !self.view.lost.contains(name);
+            self.plan
+                .steps
+                .extend(self.args.lost.iter().filter(is_unmarked).cloned().map(Step::KeepOut));
+        }
         self.plan.steps.extend(absent.into_iter().map(Step::Remove));
         Ok(())
     }
@@ -446,6 +458,7 @@ impl Planner<'_> {
             plan.steps.insert(Step::ApplyRecord);
         }
         plan.steps.extend(choice(&reference.agent.status, args)?);
+        plan.check_bystanders(&reference.agent.status, self.survey.record.serial)?;
         Ok(plan)
     }
 }

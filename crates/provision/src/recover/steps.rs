@@ -3,7 +3,10 @@
 use std::{fs, path::Path};
 
 use api::{Failure, Operation, v1};
-use model::{HostId, fleet::Operator};
+use model::{
+    HostId,
+    fleet::{Operator, since},
+};
 
 use super::{
     Options,
@@ -18,6 +21,7 @@ use crate::{
     facts::Host,
     files::TLS_DIR,
     local::{CERTIFICATE_DAYS, RecordedHost, failed},
+    lost_hosts,
     options::{Https, Setup},
     replace_ca, setup,
 };
@@ -59,6 +63,7 @@ pub async fn apply(
     }
     session.local.save()?;
     repair_cluster(session, plan, args, operator).await?;
+    let lost = lost_hosts::keep_out(session, &args.lost, args.timeout, operator).await?;
     if let Some(new_ca) = &plan.new_ca {
         replace_ca::finish(session, new_ca).await?;
     }
@@ -77,6 +82,7 @@ pub async fn apply(
     }
     let hosts = crate::join(plan.hosts().map(|it| &it.name));
     let mut lines = vec![format!("fleet {} is recovered: {hosts}", session.local.fleet)];
+    lines.extend(lost);
     lines.extend(super::open_decisions(session).await?);
     Ok(lines)
 }
@@ -101,7 +107,9 @@ async fn rebuild(
         https: Https { install: true, ..Https::default() },
         ..common
     };
-    finish(session, &setup, operator).await
+    let mut lines = finish(session, &setup, operator).await?;
+    lines.extend(lost_hosts::keep_out(session, &args.lost, args.timeout, operator).await?);
+    Ok(lines)
 }
 
 async fn finish(
@@ -221,7 +229,11 @@ async fn repair_cluster(
     session.client = hosts[0].client(session).await;
 
     // A removal ends a host's grants, so record them first.
-    let log = Log::read(&session.client).await;
+    // Until the majority is restored, no agent may have a log.
+    let log = match Log::read(&session.client).await {
+        Err(_) if plan.steps.contains(&Step::RestoreMajority) => Log::default(),
+        result => result?,
+    };
     for Surveyed { name, host, .. } in hosts.iter().filter(|it| log.was_reset(it)) {
         let granted =
             host.facts.files.service_names().into_iter().filter(|it| log.is_granted(name, it));
@@ -232,7 +244,9 @@ async fn repair_cluster(
         majority::restore(session, &hosts, &log, args, operator).await?;
     }
 
-    let log = Log::read(&session.client).await;
+    // Agents restart to join a rebuilt cluster.
+    let read = async |client: &_| Log::read(client).await.map_err(|it| it.text);
+    let log = cluster::poll(session, NOT_READY, args.timeout, read).await?;
     session.local.record.pending_grants.retain(|(host, service)| !log.is_revoked(host, service));
     let mut removed: Vec<&HostId> =
         hosts.iter().filter(|it| log.was_reset(it)).map(|it| &it.name).collect();
@@ -265,18 +279,25 @@ async fn remove(
 ) -> Result<(), Failure> {
     let host = name.to_string();
     let advice = ("a host cannot be removed", "make sure that it is powered off");
-    let is_member = cluster::poll(session, advice, args.timeout, async |client| {
+    let found = cluster::poll(session, advice, args.timeout, async |client| {
         let cluster = cluster::show(client).await?;
         let member = cluster.hosts.iter().find(|it| it.host == host);
         if member.is_some_and(|it| it.quiet_ms.is_some()) && !cluster.silent.contains(&host) {
             return Err(format!("{host} has recently reported to the leader"));
         }
-        Ok(member.is_some())
+        Ok((member.is_some(), cluster.fleet_level))
     });
-    if is_member.await? {
-        session.progress(&format!("{host}: removing it from the cluster"));
-        let request = v1::RemoveHostRequest { host, by: Some(operator.clone().into()) };
-        session.client.operate(Operation::RemoveHost(request)).await?;
+    let (is_member, level) = found.await?;
+    if !is_member {
+        return Ok(());
     }
+
+    session.progress(&format!("{host}: removing it from the cluster"));
+    // One call removes and marks it, so that an interrupted run cannot lose the mark.
+    if args.lost.contains(name) && level >= since::LOST_HOSTS {
+        return lost_hosts::mark(session, name, false, operator).await;
+    }
+    let request = v1::RemoveHostRequest { host, by: Some(operator.clone().into()) };
+    session.client.operate(Operation::RemoveHost(request)).await?;
     Ok(())
 }

@@ -74,6 +74,8 @@ pub(super) struct View {
     pub(super) stale: Option<Stale>,
     pub(super) hosts: Vec<Member>,
     pub(super) silent: Vec<HostId>,
+    #[serde(default)]
+    pub(super) lost: Vec<HostId>,
 }
 
 fn staleness<'de, D: serde::Deserializer<'de>>(json: D) -> Result<Option<Stale>, D::Error> {
@@ -121,10 +123,10 @@ pub(super) struct Ban {
 pub(super) struct Log(pub(super) Value);
 
 impl Log {
-    pub(super) async fn read(client: &Client) -> Self {
-        let (_, file) = client.backup().await.unwrap_or_default();
+    pub(super) async fn read(client: &Client) -> Result<Self, Failure> {
+        let (_, file) = client.backup().await?;
         let state = file.split(|byte| *byte == b'\n').nth(1).unwrap_or_default();
-        Self(serde_json::from_slice(state).unwrap_or_default())
+        Ok(Self(serde_json::from_slice(state).unwrap_or_default()))
     }
 
     /// Whether the cluster knows the host by an identity that it no longer has.
@@ -244,19 +246,33 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
         }
     }
 
+    let mut last_error = None;
     if session.connect().await.is_ok() {
         for host in survey.hosts.iter_mut().filter(|it| it.has_majority()) {
             if host.host.is_foreign(survey.ca.as_deref()) {
                 continue;
             }
             let client = host.client(session).await;
-            let Ok(status) = client.status(None).await else { continue };
+            let status = match client.status(None).await {
+                Ok(status) => status,
+                Err(error) => {
+                    last_error = Some(error);
+                    continue;
+                }
+            };
             host.agent.status = status;
-            host.agent.log = Log::read(&client).await;
+            host.agent.log = Log::read(&client).await?;
             host.agent.secrets = client.secrets(None).await.unwrap_or_default().services;
         }
     }
-    Ok(survey)
+
+    // Expired or foreign certificates are for the plan to repair, but a cluster that has just
+    // answered must also show its blockers.
+    let is_unread = survey.hosts.iter().all(|it| it.agent.log.0.is_null());
+    match last_error {
+        Some(error) if is_unread && session.members.is_ok() => Err(error.into()),
+        _ => Ok(survey),
+    }
 }
 
 impl Survey {

@@ -136,6 +136,56 @@ fn healthy_fleet_needs_nothing() {
     }
 }
 
+fn add_notice(survey: &mut Survey, host: &str, prefix: &str) {
+    let notice = v1::Notice { hosts: vec![host.into()], text: prefix.into() };
+    survey.hosts.iter_mut().for_each(|it| it.agent.status.notices.push(notice.clone()));
+}
+
+#[test]
+fn lagging_member_gets_a_new_log_if_named() {
+    let mut survey = fleet(3);
+    add_notice(&mut survey, "h3", v1::Notice::LAGGING);
+    assert_refused(&survey, "", "`deployinator recover h3 --keep");
+    assert!(!plan(&survey, "h3").unwrap_or_default().contains(&SetLogAside(h(3))));
+    assert_refused(&survey, "h3 --keep h3", "cannot be kept");
+    assert!(plan(&survey, "h3 --keep h1").unwrap().starts_with(&[Detach(h(3)), SetLogAside(h(3))]));
+
+    survey.hosts[0].agent.is_expired = true;
+    assert_eq!(plan(&survey, "").unwrap(), [Certify(h(1)), ApplyRecord]);
+}
+
+#[test]
+fn outdated_host_is_named_while_a_service_is_down() {
+    let mut survey = fleet(2);
+    survey.hosts[0].host.facts.record = Some(survey.record.clone());
+    survey.record.serial += 1;
+    assert_eq!(plan(&survey, "").unwrap(), []);
+
+    let down = v1::ServiceStatus { completed: Some(Default::default()), ..Default::default() };
+    survey.hosts.iter_mut().for_each(|it| it.agent.status.services.push(down.clone()));
+    assert_refused(&survey, "", "`deployinator setup`");
+}
+
+#[test]
+fn removed_host_can_still_be_marked_as_lost() {
+    let mut survey = fleet(1);
+    survey.hosts[0].agent.status.fleet_level = model::fleet::since::LOST_HOSTS;
+    assert_eq!(plan(&survey, "--lost h2").unwrap(), [KeepOut(h(2)), ApplyRecord]);
+
+    view(&mut survey.hosts[0]).lost.push(h(2));
+    assert_eq!(plan(&survey, "--lost h2").unwrap(), []);
+}
+
+#[test]
+fn lost_host_that_runs_must_be_named() {
+    let mut survey = fleet(1);
+    add_notice(&mut survey, "h2", v1::Notice::RETURNED);
+    assert_refused(&survey, "", "`deployinator recover USER@h2`");
+
+    survey.hosts.insert(0, host(2, 1));
+    assert!(plan(&survey, "h2").unwrap().contains(&TakeBack(h(2))));
+}
+
 #[test]
 fn silent_host_must_be_named_as_lost() {
     let mut survey = without_last_host(2);

@@ -28,6 +28,7 @@ use crate::{
     fleet_file::policy,
     incomplete,
     local::{CERTIFICATE_DAYS, RecordedHost},
+    lost_hosts,
     options::Setup,
     packages,
 };
@@ -47,15 +48,23 @@ pub(super) async fn run(
     operator: &str,
 ) -> Result<Vec<String>, Failure> {
     inputs.transaction.begin(session).map_err(crate::unchanged)?;
+    let operator = Operator::new(operator.to_owned(), "setup");
+    let has_cluster = session.members.is_ok();
     let features = install(session, args, plan).map_err(incomplete)?;
     let installed = Instant::now();
     session.connect().await?;
+    if has_cluster {
+        let named = plan.hosts.iter().filter(|it| args.hosts.contains(&it.host.ssh));
+        let named: Vec<_> = named.map(|it| it.host.name()).collect();
+        lost_hosts::take_back(session, &named, args.timeout, &operator)
+            .await
+            .map_err(incomplete)?;
+    }
     let settings: Vec<_> = plan.hosts.iter().map(|host| &host.settings).collect();
     cluster::wait(session, &settings, args.timeout).await?;
     session.local.record.formed = true;
     session.local.save().map_err(incomplete)?;
 
-    let operator = Operator::new(operator.to_owned(), "setup");
     if let Some(backup) = backup {
         backup.restore(session, args.timeout, &operator).await.map_err(incomplete)?;
         cluster::wait(session, &settings, args.timeout).await?;
@@ -319,8 +328,12 @@ async fn set_policies(
         {
             session.progress(&format!("{service}: adding {} to its policy", added.join(", ")));
             let by = Some(operator.clone().into());
-            let request =
-                SetPolicyRequest { service: service.to_string(), by, policy: Some(policy) };
+            let request = SetPolicyRequest {
+                service: service.to_string(),
+                by,
+                policy: Some(policy),
+                expected: status.expected_policy(service.as_str()),
+            };
             session.client.operate(Operation::SetPolicy(request)).await?;
         }
         session.local.save()?;
@@ -354,13 +367,15 @@ async fn set_stated_policies(
                         .map_err(|error| error.to_string())?;
                     // A new cluster raises its level just after it has formed.
                     let found = status.service(name.as_str()).filter(|_| status.fleet_level > 1);
-                    Ok(session.frontend.policy_text(
-                        &found.ok_or(format!("{name} is not ready"))?.effective_policy(),
+                    let policy = found.ok_or(format!("{name} is not ready"))?.effective_policy();
+                    Ok((
+                        session.frontend.policy_text(&policy),
+                        status.expected_policy(name.as_str()),
                     ))
                 },
             )
         };
-        let current = read().await?;
+        let (current, expected) = read().await?;
         let wanted = match &inputs.file {
             Some(file) => file.policy(name, &current)?,
             None => service.policy.as_ref().and_then(|text| config::policy(text, "").ok()),
@@ -376,9 +391,10 @@ async fn set_stated_policies(
             service: name.to_string(),
             by: Some(operator.clone().into()),
             policy: Some(policy),
+            expected,
         };
         session.client.operate(Operation::SetPolicy(request)).await?;
-        if read().await? != text {
+        if read().await?.0 != text {
             let cause = format!("the agents do not know all keys of the policy of {name}");
             return Err(Failure::new(
                 api::Exit::Failed,

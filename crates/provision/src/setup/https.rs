@@ -200,6 +200,7 @@ pub(super) fn apply(session: &Session, front: &Front) -> Result<Vec<String>, Fai
         adapted.warnings(&site).iter().for_each(|it| session.warn(&format!("{name}: {it}")));
         site.features.has_access_log &= !adapted.lacks_log(&site);
         lines.extend(site.describe_features());
+        lines.extend(site.retry_advice());
     }
     Ok(lines)
 }
@@ -307,7 +308,7 @@ fn check_backends(session: &Session, front: &Host, site: &FrontSite) -> Result<(
 /// If the service runs, waits until Caddy has found a healthy host.
 async fn await_service(session: &Session, front: &Host, site: &FrontSite) -> Result<(), Failure> {
     let service = &site.site.service;
-    let status = session.client.status(Some(service)).await.unwrap_or_default();
+    let status = session.client.status(None).await?;
     let Some(status) = status.service(service.as_str()) else { return Ok(()) };
     let is_serving = status
         .hosts

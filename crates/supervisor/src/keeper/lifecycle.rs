@@ -24,6 +24,8 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// An idle keeper exits after this long. The next one resumes from the record.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// An earlier exit is a failure even with `restart_on_success`, or the restarts would never pause.
+const MIN_PLANNED_LIFE: Duration = Duration::from_secs(1);
 const WRITERS: [Writer; 2] = [Writer::Service, Writer::Migration];
 
 impl Keeper {
@@ -91,6 +93,13 @@ impl Keeper {
             self.finish_stop(writer);
             return;
         }
+        let is_success = writer == Writer::Service && exit == Exit::Code(0);
+        let may_exit = self.run(writer).is_some_and(|run| run.launch.options.restart_on_success);
+        if is_success && may_exit && self.service.started.elapsed() >= MIN_PLANNED_LIFE {
+            self.service.reset_backoff();
+            return self.start_again(exit).await;
+        }
+
         let leftovers = self.members(writer).map_or(0, |members| members.len());
         if let Err(error) = self.signal(writer, Signal::KILL) {
             tracing::warn!(%error, "failed to kill leftover processes");
@@ -98,7 +107,15 @@ impl Keeper {
         let oom = self
             .cgroup(writer)
             .and_then(|group| oom_note(group.oom_kills(), group.hit_memory_limit()));
-        let notes: Vec<String> = oom.into_iter().chain(leftover_note(&exit, leftovers)).collect();
+        let mut notes: Vec<String> =
+            oom.into_iter().chain(leftover_note(&exit, leftovers)).collect();
+        if is_success && may_exit {
+            notes.push("restart_on_success does not cover the first second".into());
+        } else if is_success && notes.is_empty() {
+            notes.push(
+                "if it is meant to, set restart_on_success = true in deployinator.toml".into(),
+            );
+        }
         let note = Some(notes.join("; ")).filter(|note| !note.is_empty());
         if writer == Writer::Service
             && let Some(service) = &mut self.record.service
@@ -187,6 +204,11 @@ impl Keeper {
         let Some(service) = &mut self.record.service else { return };
         let Stage::Ended(exit) = service.run.stage.clone() else { return };
         service.restarts += 1;
+        self.start_again(exit).await;
+    }
+
+    /// If the start fails, the service counts as ended with `exit`.
+    async fn start_again(&mut self, exit: Exit) {
         let cleared = self.kill_remaining(Writer::Service).await;
         let cleanup = cleared.map_err(|e| Reply::fault("clear what an earlier process left", &e));
         if let Err(refusal) = cleanup.and_then(|()| self.start_run(Writer::Service)) {
@@ -197,7 +219,9 @@ impl Keeper {
             }
             self.set_stage(Writer::Service, Stage::Ended(exit));
             self.service.started = Instant::now();
-            self.service.schedule_restart(Instant::now());
+            if self.record.service.as_ref().is_some_and(|service| service.auto_restart) {
+                self.service.schedule_restart(Instant::now());
+            }
         }
         self.publish();
     }

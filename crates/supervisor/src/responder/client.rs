@@ -195,6 +195,11 @@ impl ResponderClient {
         self.silent_sources.lock().expect("no panic under this lock").clone()
     }
 
+    /// The addresses and networks of all balancers that should send checks.
+    pub fn sources(&self) -> Vec<String> {
+        super::silent_sources::sources(&self.options.settings, &[].into()).into_keys().collect()
+    }
+
     /// See [`Options::is_site`].
     pub fn is_site(&self) -> bool {
         self.options.is_site

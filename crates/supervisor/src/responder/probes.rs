@@ -87,8 +87,13 @@ impl Probes {
 
 async fn run(probe: Option<ProbeSpec>, address: SocketAddr, latest: watch::Sender<Latest>) {
     let result = match probe {
-        Some(ProbeSpec::Http { path, status, headers, timeout }) => {
-            probe::http(&path, status, &headers, timeout, address).await
+        Some(ProbeSpec::Http { path, status, lenient, headers, timeout }) => {
+            match probe::http(&path, (!lenient).then_some(status), &headers, timeout, address).await
+            {
+                // One broken page must not close the site.
+                Err(ProbeFailure::ServerError(_)) => Ok(()),
+                result => result,
+            }
         }
         _ => probe::tcp(CONNECT_TIMEOUT, address).await,
     };

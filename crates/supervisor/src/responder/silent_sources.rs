@@ -60,7 +60,7 @@ impl SilenceTracker {
 
 /// Maps each entry of `from` to whether it sends checks. A whole network counts as one balancer,
 /// because a cloud balancer's nodes change their addresses.
-fn sources(settings: &Settings, active: &BTreeSet<IpAddr>) -> BTreeMap<String, bool> {
+pub(super) fn sources(settings: &Settings, active: &BTreeSet<IpAddr>) -> BTreeMap<String, bool> {
     if settings.from.is_empty() {
         return [("localhost".to_owned(), !active.is_empty())].into();
     }

@@ -135,3 +135,19 @@ async fn keeper_uses_little_memory() {
     // Count only anonymous memory, because the kernel can evict the executable's pages.
     assert!(kib("RssAnon") < 5 << 10, "{status}");
 }
+
+#[tokio::test]
+async fn planned_exit_counts_only_within_the_first_second() {
+    let world = World::new();
+    let serve =
+        world.script("serve", "echo >> starts\n[ -e second ] || { touch second; sleep 1.1; }");
+    let mut launch = world.launch(5, "a", &serve);
+    launch.options.restart_on_success = true;
+    world.client.start(&launch).await.unwrap();
+
+    let exited = world
+        .wait_for_process("the exit", |process| matches!(process, Process::Exited { .. }))
+        .await;
+    assert!(matches!(exited.process, Process::Exited { restarts: 0, .. }), "{exited:?}");
+    assert!(fs::read_to_string(world.root().join("starts")).unwrap().len() >= 2);
+}

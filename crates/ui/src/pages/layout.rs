@@ -87,7 +87,12 @@ fn outage(page: &Page<'_>) -> Markup {
             let stale =
                 api::Stale { reason: status.stale_reason.clone(), missing: status.missing.clone() };
             let hint = super::widgets::capitalized(&stale.hint());
-            ("The fleet has no majority", stale.reason, advice::render_trusted(page, &hint))
+            let title = if stale.is_election() {
+                "The fleet has no leader"
+            } else {
+                "The fleet has no majority"
+            };
+            (title, stale.reason, advice::render_trusted(page, &hint))
         }
         None => return html! {},
     };

@@ -142,7 +142,7 @@ async fn assert_features_work(user: &Workstation) -> Result<()> {
     user.setup(&format!("--trusted-proxy {}", net::LAB_ADDRESS), 0).await?;
     assert_contains(&forged()?, &["<192.0.2.2 192.0.2.2>", "x-own: kept"])?;
 
-    user.setup("--disable redirect,compress,access-log,trusted-proxy,directives", 0).await?;
+    user.setup("--disable redirect,compress,access-log,trusted-proxy,directives,hold", 0).await?;
     let plain = curl(user, &format!("{FORGED_HEADERS} https://www.{DOMAIN}/"))?;
     assert_contains(&plain, &[&format!("<{} ", net::LAB_ADDRESS)])?;
     ensure!(!plain.contains("x-own") && !plain.contains("content-encoding"), "{plain}");

@@ -1,5 +1,7 @@
 //! Releases that define their services in `deployinator.toml`.
 
+mod health;
+
 use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _, path::Path};
 
 use anyhow::{Context, Result};

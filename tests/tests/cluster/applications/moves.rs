@@ -1,6 +1,7 @@
 //! The commands `data save`, `data restore` and `data move`.
 
 mod old_copies;
+mod old_disks;
 mod writer;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Stdio};

@@ -4,6 +4,7 @@
 mod answers;
 mod application;
 mod cli;
+mod fleet_file;
 mod fronts;
 mod gated;
 mod image;
@@ -13,6 +14,7 @@ mod secure;
 mod setup;
 mod shared;
 mod site;
+mod snapshot;
 mod system;
 
 use std::{
@@ -66,6 +68,18 @@ async fn remove_state(fixture: &TestFleet) -> Result<()> {
         let chmod = Command::new("chmod").args(["-R", "u+w"]).arg(&agent.state).status().await?;
         ensure!(chmod.success(), "make {} writable", agent.state.display());
         fs::remove_dir_all(&agent.state)?;
+    }
+    Ok(())
+}
+
+/// Deletes the log on all hosts, so that they form a new cluster at their next start.
+async fn lose_log(fixture: &TestFleet) -> Result<()> {
+    for agent in &fixture.fleet.agents {
+        fs::remove_file(agent.state.join("raft/raft.redb"))?;
+        let mut reset = Command::new(fixture.agent_program());
+        let output =
+            reset.args(["reset-cluster", "--state-dir"]).arg(&agent.state).output().await?;
+        ensure!(output.status.success(), "{output:?}");
     }
     Ok(())
 }

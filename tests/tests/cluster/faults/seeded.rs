@@ -4,6 +4,8 @@
 //! `cargo xtask soak` runs more of them.
 
 mod losses;
+mod old_disks;
+mod operators;
 mod user_commands;
 
 use std::time::Duration;

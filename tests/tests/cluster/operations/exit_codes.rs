@@ -205,7 +205,7 @@ async fn rejected_commands_have_specific_exit_codes() -> Result<()> {
     );
 
     fixture.fleet.kill(1)?;
-    let result = push(&fixture, &good, &[]).await?;
+    let result = push(&fixture, &good, &["--timeout", "3s"]).await?;
     assert_eq!(result.code, 69, "{result:#?}");
     assert!(
         result.err.contains("h1") && result.err.contains("h2"),

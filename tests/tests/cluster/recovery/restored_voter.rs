@@ -1,6 +1,6 @@
 //! The only voter of two hosts is restored from an older disk snapshot.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal};
@@ -10,11 +10,8 @@ use super::small_fleets::fixture::Site;
 
 /// Copies the voter's disk. Its agent then restarts, so the copy lacks a term too.
 async fn take_snapshot(site: &mut Site, voter: usize) -> Result<()> {
+    site.fixture.copy_disk(voter)?;
     site.fixture.fleet.kill(voter)?;
-    let snapshot = site.fixture.dir().join("snapshot");
-    ensure!(
-        Command::new("cp").arg("-a").arg(site.state_dir(voter)).arg(snapshot).status()?.success()
-    );
     site.fixture.fleet.start(voter)?;
     poll_until("the voter leads again", async || site.run("thaw").await.ok()).await?;
     poll_until("the fleet is healthy", async || site.run("status --check").await.ok()).await?;
@@ -23,8 +20,7 @@ async fn take_snapshot(site: &mut Site, voter: usize) -> Result<()> {
 
 fn restore_snapshot(site: &mut Site, voter: usize) -> Result<()> {
     site.power_off(voter)?;
-    fs::rename(site.state_dir(voter), site.fixture.dir().join("lost"))?;
-    fs::rename(site.fixture.dir().join("snapshot"), site.state_dir(voter))?;
+    site.fixture.restore_disk(voter)?;
     site.power_on(voter)
 }
 

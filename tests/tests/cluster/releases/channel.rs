@@ -24,6 +24,7 @@ async fn fleet_with_channel(url: &str) -> Result<TestFleet> {
         service: SERVICE.into(),
         by: test_operator("shorter waits"),
         policy: Some(policy()),
+        expected: None,
     };
     poll_until("a host has declared the service", async || {
         client(fixture.fleet.agents[0].address).await.ok()?.set_policy(request.clone()).await.ok()

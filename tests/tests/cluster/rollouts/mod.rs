@@ -10,4 +10,5 @@ mod probation;
 mod pushes;
 mod rollbacks;
 mod slot_handoff;
+mod stragglers;
 mod system;

@@ -1,12 +1,16 @@
 //! Releases that fail after their rollout has completed.
 
-use std::fs;
+use std::{fs, net::IpAddr};
 
 use anyhow::{Context, Result};
-use demo::{fleet::BESIDE_PORT, releases::Recipe};
+use demo::{
+    fleet::{BESIDE_PORT, SERVICE_PORT},
+    releases::Recipe,
+};
 use rustix::process::{Pid, Signal};
 use tests::{
-    TestFleet, expect_exit, poll_until, run_ok, service_pid, service_pids, signal, wait_for_output,
+    TestFleet, expect_exit, poll_until, query_release_at, run_ok, service_pid, service_pids,
+    signal, wait_for_output,
 };
 
 use crate::observability::notifications::receiver::Receiver;
@@ -124,4 +128,58 @@ async fn pausing_policy_only_notifies() -> Result<()> {
     let message = receiver.wait_for_message("failed its probation; it was not rolled back").await?;
     assert!(message.text.contains("deployinator rollback"), "{}", message.text);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn failed_restart_does_not_end_the_probation() -> Result<()> {
+    let mut fixture = TestFleet::new(1).await?;
+    deploy(&mut fixture, "probation = '10m'").await?;
+    run_ok(&fixture, &[0], "restart --wait").await?;
+    let watch = "watch web --until stable --timeout 3s";
+    expect_exit(&fixture, &[], 0, watch, (75, "the probation continues")).await?;
+
+    fs::write(fixture.dir().join("broken"), "")?;
+    run_ok(&fixture, &[0], "restart").await?;
+    wait_for_output(&fixture, "status", "which has completed").await?;
+    assert_serves(&fixture, 2).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn rollback_ends_if_an_outage_breaks_both_releases() -> Result<()> {
+    let settings = format!("beside = {BESIDE_PORT}\nbeside_fallback = true\n");
+    let mut fixture = TestFleet::with_service_config(3, &settings).await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.wait_until_formed().await?;
+    let broken = fixture.dir().join("broken");
+    let prelude = format!("[ ! -e '{}' ] || exit 3", broken.display());
+    let recipe = |name| Recipe { prelude: prelude.clone(), ..Recipe::good(name) };
+    fixture.serve(&recipe("old")).await?;
+    fixture.set_policy("probation = '10m'").await?;
+    let release = fixture.release(&recipe("new"))?;
+    run_ok(&fixture, &[0], &format!("push {release} --wait")).await?;
+    poll_until("the old processes have stopped", async || {
+        fixture.fleet.agents.iter().all(|agent| service_pids(agent).len() == 1).then_some(())
+    })
+    .await?;
+    let new = served_release(fixture.fleet.agents[0].address.ip()).await?;
+
+    start_crashing(&fixture)?;
+    expect_exit(&fixture, &[], 0, "watch web --until stable", (2, "did not succeed")).await?;
+    fs::remove_file(broken)?;
+    for agent in &fixture.fleet.agents {
+        assert_eq!(served_release(agent.address.ip()).await?, new);
+    }
+    assert!(fixture.history_at(0).await?.iter().all(|it| it.exit_code().is_some()));
+    Ok(())
+}
+
+/// Waits for an answer on either port of a host.
+async fn served_release(ip: IpAddr) -> Result<String> {
+    poll_until("the service answers", async || {
+        let beside = query_release_at(ip, BESIDE_PORT).await;
+        beside.or(query_release_at(ip, SERVICE_PORT).await).ok()
+    })
+    .await
 }

@@ -48,6 +48,9 @@ pub(crate) struct HostProfile {
     /// A checksum of the variables that the host gives to each service.
     pub(crate) variables: BTreeMap<ServiceName, u32>,
     pub(crate) silent_balancers: Vec<api::v1::SilentBalancer>,
+    /// The front hosts of each site, according to this host.
+    pub(crate) site_fronts: Vec<api::v1::SilentBalancer>,
+    pub(crate) recorded_sites: Option<api::v1::RecordedSites>,
 }
 
 impl HostProfile {
@@ -93,6 +96,14 @@ impl HostProfile {
                 && it.source.chars().all(|c| c.is_ascii_alphanumeric() || ".:/".contains(c))
         });
         valid.take(MAX_SERVICES).cloned().collect()
+    }
+
+    pub(crate) fn bounded_sites(mut sites: api::v1::RecordedSites) -> api::v1::RecordedSites {
+        sites.fronts.retain(|it| {
+            it.service.parse::<ServiceName>().is_ok() && it.host.parse::<HostId>().is_ok()
+        });
+        sites.fronts.truncate(MAX_SERVICES);
+        sites
     }
 
     pub(crate) fn bounded_variables(

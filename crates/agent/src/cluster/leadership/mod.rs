@@ -44,6 +44,9 @@ pub(crate) struct LeaderState {
     profiles: HostProfiles,
     /// Hosts that were refused because their certificates have expired.
     expired: BTreeMap<HostId, Expiry>,
+    /// When each lost host last tried to enrol.
+    pub(crate) returned: BTreeMap<HostId, Timestamp>,
+    pub(crate) lagging: BTreeSet<HostId>,
 }
 
 /// The details of a channel's content that the fleet does not record.
@@ -69,6 +72,8 @@ impl LeaderState {
             channel_contents,
             profiles,
             expired,
+            returned: BTreeMap::new(),
+            lagging: BTreeSet::new(),
         }
     }
 }
@@ -88,6 +93,10 @@ pub(crate) struct LeaderView {
     pub(crate) profiles: HostProfiles,
     /// Hosts that were refused because their certificates have expired.
     pub(crate) expired: BTreeMap<HostId, Expiry>,
+    /// The time since each lost host last tried to enrol.
+    pub(crate) returned: BTreeMap<HostId, Duration>,
+    /// The reachable members whose log stays behind.
+    pub(crate) lagging: BTreeSet<HostId>,
 }
 
 impl Leadership {
@@ -184,6 +193,8 @@ impl Leadership {
             channel_contents,
             profiles,
             expired,
+            returned,
+            lagging,
         } = inner.as_mut()?;
         let holds = sightings.time_holds(holds, now);
         let hosts = reports
@@ -201,6 +212,8 @@ impl Leadership {
             channel_contents: channel_contents.clone(),
             profiles,
             expired: expired.clone(),
+            returned: returned.iter().map(|(host, at)| (host.clone(), now.since(*at))).collect(),
+            lagging: lagging.clone(),
         })
     }
 

@@ -10,7 +10,7 @@ use std::{
 use api::v1::{ProposeRequest, Warrant};
 use model::{
     HostId, Revision, ServiceName,
-    fleet::{Caller, Command, Mutation, Refusal, Reply, Report},
+    fleet::{Caller, Command, Mutation, Refusal, Rejection, Reply, Report},
     host::Answer,
     planner::Successors,
 };
@@ -261,7 +261,12 @@ impl Link {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .add_to(&mut command.mutation);
-        self.inner.node.propose(command, within).await.map_err(|error| {
+        let result = self.inner.node.propose(command, within).await;
+        if let Ok((_, Reply::Refused(Refusal::Rejected(Rejection::HostLost { host })))) = &result {
+            let leadership = &self.inner.deps.leadership;
+            leadership.update(|state| state.returned.insert(host.clone(), clock::now()));
+        }
+        result.map_err(|error| {
             let leader = match &error {
                 ProposeError::NotLeader { leader } => leader.as_ref().map(|(_, address)| *address),
                 _ => None,

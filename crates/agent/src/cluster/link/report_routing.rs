@@ -91,6 +91,8 @@ impl Link {
             signed_services: profile.signed_services.iter().cloned().collect(),
             notify_targets: profile.notify_targets.clone(),
             silent_balancers: profile.silent_balancers.clone(),
+            recorded_sites: profile.recorded_sites.clone(),
+            site_fronts: profile.site_fronts.clone(),
             applied_balancers: profile
                 .applied_balancers
                 .iter()

@@ -42,6 +42,7 @@ pub(crate) fn check_proposer(
         | Mutation::Freeze { .. }
         | Mutation::Thaw { .. }
         | Mutation::Choose { .. }
+        | Mutation::SetLost { .. }
         | Mutation::Ban { .. }
         | Mutation::LiftBan { .. }
         | Mutation::Depart { evidence: Evidence::Removed(_), .. } => Ok(()),
@@ -51,6 +52,7 @@ pub(crate) fn check_proposer(
         | Mutation::Outbox(_)
         | Mutation::Key(_)
         | Mutation::MarkSilent { .. }
+        | Mutation::LogReverted { .. }
         | Mutation::Depart { .. }
         | Mutation::RaiseLevel { .. } => {
             if membership.link.voter_hosts().contains(host) {

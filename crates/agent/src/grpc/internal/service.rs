@@ -135,6 +135,8 @@ impl InternalService {
             applied_balancers: HostProfile::bounded_balancers(&sighting.applied_balancers),
             variables: HostProfile::bounded_variables(&sighting.variables),
             silent_balancers: HostProfile::bounded_silent_balancers(&sighting.silent_balancers),
+            recorded_sites: sighting.recorded_sites.clone().map(HostProfile::bounded_sites),
+            site_fronts: HostProfile::bounded_silent_balancers(&sighting.site_fronts),
             ..HostProfile::new(sighting.roles.clone(), &sighting.notices, ahead_ms)
         };
         Ok(self.backend.handle.context().leadership.record_report(&host, reports, profile))
@@ -289,6 +291,14 @@ impl Agent for InternalService {
             .chain(&sighting.notify_targets)
             .chain(sighting.applied_balancers.iter().flat_map(|it| [&it.service, &it.balancer]))
             .chain(sighting.silent_balancers.iter().flat_map(|it| [&it.service, &it.source]))
+            .chain(
+                sighting
+                    .recorded_sites
+                    .iter()
+                    .flat_map(|it| &it.fronts)
+                    .flat_map(|it| [&it.service, &it.host]),
+            )
+            .chain(sighting.site_fronts.iter().flat_map(|it| [&it.service, &it.source]))
             .chain([&sighting.roles, &sighting.host])
             .map(|text| text.len() + 2);
         let fits = sighting.sightings.len() + texts.sum::<usize>() <= MAX_STATUS_BYTES;

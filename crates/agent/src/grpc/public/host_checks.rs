@@ -137,6 +137,9 @@ impl Dispatcher {
         let (answers, mut settings) =
             tokio::join!(join_all(calls), balancer_warnings(self.context(), service));
         settings.extend(crate::status::sites::hold_warning(self.context(), service, release));
+        if fleet.fleet_level >= model::fleet::since::HEALTH_KEYS {
+            settings.extend(crate::status::sites::probe_warning(self.context(), service, release));
+        }
         let answers: Answers = answers.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;
         let job_changes = v1::Release::from(release.clone())

@@ -25,13 +25,11 @@ pub(crate) fn behind(current: Revision, required: Revision, stale: Option<&Stale
 
 /// A proposal did not reach a leader in time.
 pub(crate) fn no_quorum(last_error: &str, stale: &Stale) -> Status {
-    if stale.host_ahead().is_some() {
+    if stale.host_ahead().is_some() || stale.is_election() {
         return refusal::no_quorum(stale);
     }
-    let text = format!(
-        "no majority of the voters is reachable{} (last error: {last_error})",
-        missing_suffix(stale)
-    );
+    let text =
+        format!("{}{} (last error: {last_error})", refusal::NO_MAJORITY, missing_suffix(stale));
     let hint = refusal::no_quorum_hint(&stale.missing);
     refusal::status(Code::Unavailable, Exit::Unavailable, text, Some(&hint))
 }

@@ -96,6 +96,7 @@ impl<T> Freshness for Streamed<T> {}
 type Reply<R> = Option<Result<R, Status>>;
 
 /// The result of waiting for a new leader.
+#[expect(clippy::large_enum_variant, reason = "it is only returned, and never stored")]
 enum NewLeader<R> {
     ThisAgent(LeaderView),
     Answered(Result<R, Status>),

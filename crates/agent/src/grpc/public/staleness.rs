@@ -24,9 +24,11 @@ pub(crate) async fn stale(membership: &Membership) -> Stale {
         return Stale::outdated_voter(membership.link.host().as_str(), ahead.as_str());
     }
 
-    let checks = voters(membership)
-        .await
+    let voters = voters(membership).await;
+    let count = voters.len();
+    let checks = voters
         .into_iter()
+        .filter(|(_, address)| *address != membership.link.own_address())
         .map(|(host, address)| async move { (host, check_voter(membership, address).await) });
     let mut missing = Vec::new();
     for (host, state) in join_all(checks).await {
@@ -38,16 +40,10 @@ pub(crate) async fn stale(membership: &Membership) -> Stale {
             }
         }
     }
-
-    let reason = if missing.is_empty() {
-        "no leader is known; an election may be in progress".to_owned()
-    } else {
-        format!("no leader answers; no answer from {}", missing.join(", "))
-    };
-    Stale { reason, missing }
+    Stale::without_leader(missing, count)
 }
 
-/// The other voters. A host without a replica knows only their addresses, and takes the names from
+/// The voters. A host without a replica knows only their addresses, and takes the names from
 /// the inventory.
 async fn voters(membership: &Membership) -> Vec<(HostId, SocketAddr)> {
     let link = &membership.link;
@@ -69,7 +65,10 @@ async fn voters(membership: &Membership) -> Vec<(HostId, SocketAddr)> {
                 .map(|it| (it.host, it.address)),
         );
     }
-    voters.retain(|(_, address)| *address != link.own_address());
+    // A host that has lost its log is not the voter that it was.
+    if !link.is_member() {
+        voters.retain(|(_, address)| *address != link.own_address());
+    }
     voters
 }
 

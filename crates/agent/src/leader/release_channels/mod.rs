@@ -203,6 +203,7 @@ mod tests {
                 migrated: BTreeMap::new(),
                 migrated_before: BTreeMap::new(),
                 holdings: BTreeMap::new(),
+                kept_data: BTreeMap::new(),
                 system: None,
             });
             let command =

@@ -8,6 +8,7 @@
 //! Recovery requires no proof that the lost voters are gone: the operator vouches for that.
 
 pub(crate) mod backup;
+pub(crate) mod moved_data;
 pub(crate) mod outdated_voter;
 pub(crate) mod rebuild;
 pub(crate) mod survey;

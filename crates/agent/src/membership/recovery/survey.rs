@@ -122,6 +122,7 @@ pub(crate) fn local_response(membership: &Membership) -> HoldsResponse {
         cluster: membership.link.cluster().to_string(),
         holds: log_end.is_some() && behind.is_none(),
         behind,
+        data_hosts: serde_json::to_vec(&node.state().borrow().data_hosts()).unwrap_or_default(),
         term: log_end.map(|log_end| log_end.term).unwrap_or_default(),
         revision: log_end.map(|log_end| log_end.revision.0).unwrap_or_default(),
         acknowledged: status.last_applied.map(|revision| revision.0).unwrap_or_default(),

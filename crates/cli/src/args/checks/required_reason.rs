@@ -57,10 +57,11 @@ fn reason_is_required_when_the_rpc_requires_it() {
         let is_required = reason.is_some_and(clap::Arg::is_required_set);
         assert_eq!(is_required, call.rules().requires_reason, "{name}");
     }
-    // `rollback` checks the reason itself, because only `--quarantine` needs one.
-    let needing_reason = Call::ALL
-        .iter()
-        .filter(|call| call.rules().requires_reason && **call != Call::RollbackAndQuarantine);
+    // `rollback` checks the reason itself, because only `--quarantine` needs one. `recover` has a
+    // default reason.
+    let exempt = [Call::RollbackAndQuarantine, Call::MarkHostLost];
+    let needing_reason =
+        Call::ALL.iter().filter(|call| call.rules().requires_reason && !exempt.contains(call));
     for call in needing_reason {
         assert!(COMMANDS.iter().any(|(_, listed)| listed == call), "{call:?} has no command here");
     }

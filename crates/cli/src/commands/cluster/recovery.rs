@@ -25,8 +25,12 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Failure> {
-    let Backup { to } = args;
-    if to.is_none() && (context.json || io::stdout().is_terminal()) {
+    let to = args.to.filter(|path| path != Path::new("-"));
+    if to.is_none() && context.json {
+        let text = "back up the cluster: the backup and JSON cannot both go to standard output";
+        return Err(Failure::new(Exit::Usage, text, Some("add --to FILE, or omit --output json")));
+    }
+    if to.is_none() && io::stdout().is_terminal() {
         let text = "back up the cluster: refusing to write the backup to a terminal";
         return Err(Failure::new(
             Exit::Usage,
@@ -55,7 +59,8 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
         }
         None => {
             // A broken pipe is an error here, because the reader has a truncated backup.
-            io::stdout().lock().write_all(&file).map_err(|error| {
+            let mut stdout = io::stdout().lock();
+            stdout.write_all(&file).and_then(|()| stdout.flush()).map_err(|error| {
                 Failure::new(
                     Exit::Usage,
                     format!("write the backup to standard output: {error}"),

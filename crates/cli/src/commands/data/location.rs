@@ -256,15 +256,19 @@ fn without_data_host(service: &ServiceStatus) -> Failure {
     let to = if let [only] = &service.hosts[..] { &only.host } else { "HOST" };
     let first = if service.host(owner).is_some() {
         format!(
-            "save them: `deployinator data save {name} --host {owner} --to FILE`. Restore that file, or else a backup"
+            "save it: `deployinator data save {name} --host {owner} --to FILE`. Restore that file, or else a backup"
         )
     } else {
-        format!("add it to {name} again. Otherwise restore a backup")
+        format!(
+            "add it to {name} again (in a fleet from setup: `deployinator recover USER@{owner}`). Otherwise restore a backup"
+        )
     };
     refusal(
-        format!("the data of {name} is on {owner}, which has left the service or was reinstalled"),
+        format!(
+            "the data of {name} is on {owner}, which has left the service, or was reinstalled or restored"
+        ),
         &format!(
-            "if {owner} still has the folders, {first}: `deployinator data restore {name} --from FILE --host {to}`"
+            "if {owner} still has the latest data, {first}: `deployinator data restore {name} --from FILE --host {to}`. A former data host also keeps its old copy, which you can save with --host"
         ),
     )
 }

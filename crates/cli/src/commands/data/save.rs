@@ -47,7 +47,7 @@ pub(super) async fn run(context: &mut Context, args: &SaveData) -> Result<u8, Fa
             &args.common,
             &format!("this stops {subject} until the data is saved, or you interrupt the command"),
         )?;
-    } else if source.stands_by && service.data_host.as_deref() != Some(source.host.as_str()) {
+    } else if source.stands_by {
         warn(&format!("{} stands by, so its data may be outdated", source.host));
     }
 

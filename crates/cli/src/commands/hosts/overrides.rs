@@ -2,7 +2,10 @@
 
 use api::{
     Operation,
-    v1::{HostPhase, RemoveHostRequest, RolloutWord, ServiceStatus, StatusResponse},
+    v1::{
+        ClusterShowResponse, HostPhase, RemoveHostRequest, RolloutWord, ServiceStatus,
+        StatusResponse,
+    },
 };
 use model::{HostId, ServiceName};
 
@@ -10,7 +13,7 @@ use super::{declared_services, for_each_service, join_names, services_and_system
 use crate::{
     args::{HostExclude, RemoveHost},
     commands::{
-        Context,
+        Context, check_quorum,
         shared::{confirm::Override, host_data, secrets, session},
     },
     failure::Failure,
@@ -64,7 +67,8 @@ fn effect_on_claim(status: &StatusResponse, host: &HostId) -> String {
 
 pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8, Failure> {
     let RemoveHost { host, confirmation } = args;
-    let status = context.client.status(None).await.unwrap_or_default();
+    let status = context.client.status(None).await?;
+    check_quorum(&status, &format!("remove {host}"))?;
     host_data::warn_of_only_copies(context, &status, |_, it| it == host.as_str()).await;
     // A host without a service can be removed as well.
     let mut current_state = declared_services(&status, &host, None, true)
@@ -75,7 +79,7 @@ pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8
         trial_effect
             .map(|effect| format!("{host} is changing its system: if you remove it, {effect}")),
     );
-    if is_reachable(context, &host).await {
+    if is_reachable(&context.client.cluster().await?, &host) {
         current_state.push(format!(
             "{host} is reachable: its agent is running, and will rejoin as a new host unless you stop it first. That also ends a drain"
         ));
@@ -101,10 +105,15 @@ pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8
         trial_effect.or(has_system_halted(context, &status).await.then_some(SYSTEM_HALTS));
     let effect = system_effect.unwrap_or("rollouts continue without it");
     let text = format!("{host} is removed: its locks are released, and {effect}");
-    let next = format!(
-        "stop its agent if it is still running; a new machine can reuse the name {host} with an empty \
-         state directory"
-    );
+    let cluster = context.client.cluster().await;
+    let next = if cluster.is_ok_and(|it| it.lost.contains(&host.to_string())) {
+        format!("it is marked as lost, and returns only with `deployinator recover USER@{host}`")
+    } else {
+        format!(
+            "stop its agent if it is still running; a new machine can reuse the name {host} with an empty \
+             state directory"
+        )
+    };
     let mut done = Done::for_services("hosts remove", Vec::new(), revision).line(text).next(next);
     done = backups.into_iter().chain(secrets).fold(done, Done::line);
     if session::folder_of(&context.options).is_some() {
@@ -159,8 +168,7 @@ async fn has_system_halted(context: &Context, before: &StatusResponse) -> bool {
 }
 
 /// Whether the host's agent is known to be reporting to the leader.
-async fn is_reachable(context: &Context, host: &HostId) -> bool {
-    let Ok(cluster) = context.client.cluster().await else { return false };
+fn is_reachable(cluster: &ClusterShowResponse, host: &HostId) -> bool {
     let host = host.as_str();
     let has_reported =
         cluster.hosts.iter().any(|entry| entry.host == host && entry.quiet_ms.is_some());

@@ -18,7 +18,7 @@ use super::{declared_services, drain, pending};
 use crate::{
     args::{Uninstall, WaitFor},
     commands::{
-        Context, operator_name,
+        Context, check_quorum, operator_name,
         shared::{
             confirm, host_data, session,
             wait::{self, Goal},
@@ -38,7 +38,8 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
     let Plan { targets, is_whole_fleet, unreached, effects } =
         plan::plan(&session, args).await.map_err(unchanged)?;
     if session.members.is_ok() {
-        let status = context.client.status(None).await.unwrap_or_default();
+        let status = context.client.status(None).await?;
+        check_quorum(&status, "uninstall")?;
         let leaves = |_: &str, host: &str| {
             targets.iter().any(|it| it.is_current && it.name.as_str() == host)
         };

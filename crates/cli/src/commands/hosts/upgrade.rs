@@ -54,7 +54,12 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
         return context.finish(&session::dry_run(done));
     }
     let staged: Vec<&Host> = outdated.iter().collect();
-    let level = cluster::show(&session.client).await.map_or(0, |cluster| cluster.fleet_level);
+    let level = match session.client.cluster().await {
+        Ok(cluster) => cluster.fleet_level,
+        // An upgrade may be the repair of a fleet whose agents do not start.
+        Err(_) if session.members.is_err() => 0,
+        Err(error) => return Err(unchanged(error)),
+    };
     let reports = programs::stage(&session, &staged, &programs, level).map_err(unchanged)?;
     if let Err(failure) = collect_all(
         staged.iter().zip(&reports).map(|(host, report)| check_not_downgrade(host, report, args)),

@@ -264,6 +264,7 @@ fn elixir(root: &Path) -> Option<Project> {
     Some(Project {
         kind: if mix.uses_phoenix { "Phoenix" } else { "Elixir" }.into(),
         framework: Some(Framework::Elixir),
+        speaks_http: mix.uses_phoenix,
         declared_name: mix.release,
         notes,
         migrate: mix
@@ -300,6 +301,17 @@ fn node(root: &Path, is_image: bool) -> Option<Project> {
     let mut project = Project {
         kind: "Node.js".into(),
         framework: Some(Framework::Node),
+        speaks_http: [
+            "express",
+            "fastify",
+            "koa",
+            "hono",
+            "next",
+            "nuxt",
+            "@nestjs/platform-express",
+        ]
+        .iter()
+        .any(|name| package["dependencies"][name].is_string()),
         declared_name: package["name"].as_str().map(str::to_owned),
         build_note: Some("the release must contain node_modules and your build's output".into()),
         // In an image, run the script through npm, because the image's PATH lacks

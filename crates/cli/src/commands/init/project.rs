@@ -55,6 +55,10 @@ pub(super) struct Project {
     pub(super) environment_comment: &'static str,
     /// The web service is the first.
     pub(super) services: Vec<Service>,
+    /// The web service is known to speak HTTP.
+    pub(super) speaks_http: bool,
+    /// The selected fleet cannot read the keys of fleet level 7.
+    pub(super) has_older_fleet: bool,
     pub(super) health_path: Option<&'static str>,
     /// The probe of the image, which replaces `health_path`.
     pub(super) probe: Option<String>,
@@ -77,6 +81,11 @@ impl Project {
         let procfile = Procfile::find(root).unwrap_or_default();
         let has_flake = read(root, "flake.nix").is_some_and(|flake| !has_only_shells(&flake));
         let mut project = frameworks::detect(root, dockerfile.is_some()).unwrap_or_default();
+        project.speaks_http |= procfile.has(WEB)
+            || matches!(
+                project.framework,
+                Some(Framework::Rails | Framework::Django | Framework::Laravel)
+            );
         project.add_procfile(&procfile, dockerfile.is_none() && !has_flake);
         if let Some(dockerfile) = &dockerfile {
             project.choose_image_command(root, dockerfile, &procfile);

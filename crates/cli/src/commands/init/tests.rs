@@ -465,3 +465,14 @@ fn commands_do_not_repeat_the_entry_point() {
         [("Dockerfile", "FROM a\nENTRYPOINT [\"/server\"]"), ("Procfile", "worker: /server jobs")];
     assert_output(&files, &[r#"command = ["jobs"]"#]);
 }
+
+#[test]
+fn web_process_gets_a_lenient_probe_if_the_fleet_can_read_it() {
+    let mut project = detect(&[("Procfile", "web: ./serve")]);
+    let text = template::render(&project, "shop");
+    assert!(text.contains("lenient = true") && text.contains("# restart_if_hung"), "{text}");
+
+    project.has_older_fleet = true;
+    let text = template::render(&project, "shop");
+    assert!(text.contains(r#"kind = "tcp""#) && !text.contains("restart_if_hung"), "{text}");
+}

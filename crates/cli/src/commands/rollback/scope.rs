@@ -6,6 +6,7 @@ use model::{ServiceName, secrets::list};
 use crate::{
     args::ServiceList,
     commands::{Context, shared::application::defined_by},
+    failure::Failure,
     render,
 };
 
@@ -38,20 +39,22 @@ impl Scope {
     }
 
     /// Warns if the user has named only some of the services that run a release.
-    pub(super) async fn warn_of_split(&self, context: &Context, status: &StatusResponse) {
+    pub(super) async fn warn_of_split(
+        &self,
+        context: &Context,
+        status: &StatusResponse,
+    ) -> Result<(), Failure> {
         let first =
             status.service(self.services[0].as_str()).filter(|_| self.named == self.services);
         // An unfinished push is aborted for all of its services.
         let settled = first.filter(|it| it.active.is_none());
-        let Some(release) = settled.and_then(|it| it.completed.as_ref()) else { return };
+        let Some(release) = settled.and_then(|it| it.completed.as_ref()) else { return Ok(()) };
 
-        let mut left_out = Vec::new();
-        for name in defined_by(release).into_iter().filter(|it| !self.services.contains(it)) {
-            let completed = context.try_status(&name).await.and_then(|it| it.completed);
-            if completed.is_some_and(|it| it.id == release.id) {
-                left_out.push(name);
-            }
-        }
+        let mut left_out = defined_by(release);
+        left_out.retain(|name| !self.services.contains(name));
+        let mut others = context.service_statuses(&left_out).await?;
+        others.retain(|other| other.completed.as_ref().is_some_and(|it| it.id == release.id));
+        left_out.retain(|name| others.iter().any(|other| other.service == name.as_str()));
         if !left_out.is_empty() {
             render::warn(&format!(
                 "this leaves {} on {}. To roll back together, name each service with --service",
@@ -59,5 +62,6 @@ impl Scope {
                 release.id
             ));
         }
+        Ok(())
     }
 }

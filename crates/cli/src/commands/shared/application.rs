@@ -81,7 +81,7 @@ impl Context {
         &self,
         args: &ServiceList,
     ) -> Result<Vec<ServiceName>, Failure> {
-        if let Some(status) = self.application(args.named.as_ref()).await {
+        if let Some(status) = self.find_application(args.named.as_ref()).await? {
             let services = deployed(&status).unwrap_or_else(|| argument::names(&status, |_| true));
             check_owner(&status, &services)?;
             return Ok(with_earlier_release(services, &status));

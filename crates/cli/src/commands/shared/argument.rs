@@ -5,22 +5,33 @@ use api::v1::{ServiceStatus, StatusResponse};
 use model::{ServiceName, secrets::list};
 
 use super::lookup;
-use crate::{commands::Context, failure::Failure, render};
+use crate::{
+    commands::{Context, unless_refused},
+    failure::Failure,
+    render,
+};
 
 impl Context {
-    /// The status of the application that the argument means, if it means one.
+    /// Like [`Self::find_application`], for a query, whose own call reports an error or waits.
     pub(crate) async fn application(&self, name: Option<&ServiceName>) -> Option<StatusResponse> {
-        let name = name.filter(|name| !name.is_system())?;
-        // The command's own call reports an error, or waits for the fleet.
-        let status = self.client.status(None).await.ok()?;
+        self.find_application(name).await.ok().flatten()
+    }
+
+    /// The status of the application that the argument means, if it means one.
+    pub(crate) async fn find_application(
+        &self,
+        name: Option<&ServiceName>,
+    ) -> Result<Option<StatusResponse>, Failure> {
+        let Some(name) = name.filter(|name| !name.is_system()) else { return Ok(None) };
+        let status = unless_refused(self.client.status(None).await)?;
         let is_listed = status.service(name.as_str()).is_some();
         let status = narrow(status, name.as_str());
         if status.services.is_empty() {
-            return None;
+            return Ok(None);
         }
         // A removed service is not listed, but it still has a history.
-        if !is_listed && self.try_status(name).await.is_none() {
-            return Some(status);
+        if !is_listed && unless_refused(self.client.status(Some(name)).await)?.services.is_empty() {
+            return Ok(Some(status));
         }
 
         let left_out = names(&status, |it| it.service != name.as_str());
@@ -30,7 +41,7 @@ impl Context {
                 list(&left_out)
             ));
         }
-        None
+        Ok(None)
     }
 
     /// Adds the fleet's applications to the refusal of an unknown service.
@@ -60,15 +71,22 @@ impl Context {
     ) -> Vec<ServiceName> {
         let mut services = Vec::new();
         for name in arguments {
-            match self.application(Some(name)).await {
-                Some(status) if status.services.iter().any(&applies) => {
-                    services.extend(names(&status, &applies));
-                }
-                Some(status) => services.extend(names(&status, |_| true)),
-                None => services.push(name.clone()),
-            }
+            services.extend(services_of(name, self.application(Some(name)).await, &applies));
         }
         services
+    }
+}
+
+/// The services that `name` means. Of an `application`, those that `applies` selects, or else all.
+pub(crate) fn services_of(
+    name: &ServiceName,
+    application: Option<StatusResponse>,
+    applies: impl Fn(&ServiceStatus) -> bool,
+) -> Vec<ServiceName> {
+    match application {
+        Some(status) if status.services.iter().any(&applies) => names(&status, &applies),
+        Some(status) => names(&status, |_| true),
+        None => vec![name.clone()],
     }
 }
 

@@ -16,7 +16,6 @@ pub(crate) fn push_feature(
     args: &Push,
     services: &[ServiceName],
     source: Option<&Source>,
-    policy: Option<&Policy>,
 ) -> Option<&'static str> {
     first_used([
         (args.downtime, "--downtime"),
@@ -24,7 +23,6 @@ pub(crate) fn push_feature(
         (source.is_some_and(has_manifest), "a release with a deployinator.toml"),
     ])
     .or_else(|| services.iter().any(ServiceName::is_system).then_some("a system release"))
-    .or_else(|| policy_feature(policy?))
 }
 
 /// The part of a policy that needs fleet level 3, if any.

@@ -72,6 +72,7 @@ pub(crate) async fn follow(
     mut options: FollowOptions,
     limit: Option<Duration>,
 ) -> Result<u8, Failure> {
+    let limit = limit.map(|limit| context.client.remaining(limit));
     let deadline = async {
         match limit {
             Some(limit) => tokio::time::sleep(limit).await,
@@ -142,6 +143,8 @@ struct FollowState {
     /// service's release channel has since named another release.
     followed: Option<RolloutId>,
     awaits_probation: bool,
+    /// The pushes whose probation was running in any status so far.
+    seen_on_probation: BTreeSet<u64>,
 }
 
 impl FollowState {
@@ -225,6 +228,9 @@ async fn follow_to_end(
             if state.was_active || options.outlives_reader {
                 let changed = state.status.services.iter().filter(|it| !is_unchanged(it));
                 context.printer.completed(&changed.collect::<Vec<_>>());
+                for service in &state.status.services {
+                    context.printer.warn_of_excluded_hosts(service);
+                }
             } else {
                 context.printer.completed_earlier(&state.status.services);
             }
@@ -265,6 +271,7 @@ async fn stream_until_done(
                 is_replay &= !snapshot.stale && !is_open(&snapshot, rollout);
                 context.printer.live_status(&snapshot, is_replay);
                 state.status = snapshot.clone();
+                state.seen_on_probation.extend(probation::running_in(&snapshot));
                 rollout = rollout.or_else(|| active_rollout(&snapshot, service));
                 state.was_active |=
                     rollout.is_some() && rollout == active_rollout(&snapshot, service);

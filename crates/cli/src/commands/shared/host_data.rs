@@ -60,11 +60,15 @@ pub(crate) async fn warn_of_only_copies(
 
         for host in leaving {
             let mut listing = ListDataResponse::default();
-            if host.silent_ms.is_none()
-                && let Ok(Ok((_, listed))) =
-                    timeout(LIST_TIMEOUT, list(context, service, &host.host)).await
-            {
-                listing = listed;
+            if host.silent_ms.is_none() {
+                match timeout(LIST_TIMEOUT, list(context, service, &host.host)).await {
+                    Ok(Ok((_, listed))) => listing = listed,
+                    Ok(Err(failure)) if failure.exit == Exit::Rejected => (),
+                    _ => warn(&format!(
+                        "{} did not list its folders, so it may have data of {} that no other host has",
+                        host.host, service.service
+                    )),
+                }
             }
             if let Some(text) = warning(service, host, &listing, heir) {
                 warn(&text);

@@ -3,7 +3,11 @@
 use model::{Release, ServiceName};
 
 use super::confirm;
-use crate::{commands::Context, failure::Failure, render};
+use crate::{
+    commands::{Context, unless_refused},
+    failure::Failure,
+    render,
+};
 
 pub(crate) async fn confirm_restart(
     context: &Context,
@@ -12,8 +16,8 @@ pub(crate) async fn confirm_restart(
 ) -> Result<(), Failure> {
     let mut has_warned = false;
     for service in services {
-        if let Ok(fleet) = context.client.status(Some(service)).await
-            && let Some(status) = fleet.service(service.as_str())
+        let fleet = unless_refused(context.client.status(Some(service)).await)?;
+        if let Some(status) = fleet.service(service.as_str())
             && let Some(Ok(release)) = status.completed.clone().map(Release::try_from)
             && let Some(warning) = status.overlap_warning(&release, None, fleet.fleet_level)
         {

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use api::{Client, v1};
 use model::{HostId, ServiceName};
 
+use crate::{commands::unless_refused, render::warn};
+
 /// One line per service, which advises rotating the secrets that the host may know.
 pub(crate) fn to_rotate(services: &[v1::ServiceSecrets], host: &HostId) -> Vec<String> {
     let line = |service: &v1::ServiceSecrets| {
@@ -27,7 +29,17 @@ pub(crate) fn to_rotate(services: &[v1::ServiceSecrets], host: &HostId) -> Vec<S
 /// Like [`to_rotate`], for a host that is about to be removed or banned. Empty if the agents are
 /// too old to have secrets.
 pub(crate) async fn known_to(client: &Client, host: &HostId) -> Vec<String> {
-    to_rotate(&client.secrets(None).await.unwrap_or_default().services, host)
+    match unless_refused(client.secrets(None).await) {
+        Ok(listed) => to_rotate(&listed.services, host),
+        // A ban is urgent, so it does not wait for this list.
+        Err(error) => {
+            warn(&format!(
+                "change any secrets that {host} knows. They are unknown: {}",
+                error.text
+            ));
+            Vec::new()
+        }
+    }
 }
 
 /// The names of the service's staged changes. Empty if the agents are too old to have secrets.

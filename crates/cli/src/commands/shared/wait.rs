@@ -138,6 +138,7 @@ pub(crate) async fn until(
     timeout: Option<Duration>,
     pending: impl Fn(&StatusResponse) -> Result<Vec<Pending>, Failure>,
 ) -> Result<(), Failure> {
+    let timeout = timeout.map(|timeout| context.client.remaining(timeout));
     let deadline = async {
         match timeout {
             Some(limit) => sleep(limit).await,
@@ -173,7 +174,7 @@ async fn poll(
     let mut printed = BTreeSet::new();
     loop {
         state.request_started = Some(Instant::now());
-        let response = context.client.status(None).await;
+        let response = context.client.without_retries().status(None).await;
         state.request_started = None;
         match response {
             Ok(status) if status.stale => {

@@ -140,6 +140,7 @@ impl Host {
             migrated: BTreeMap::new(),
             migrated_before: BTreeMap::new(),
             holdings: BTreeMap::new(),
+            kept_data: BTreeMap::new(),
             system: None,
         };
         if let (_, Reply::Refused(refusal)) = self.link.propose(Mutation::Enrol(enrolment)).await? {

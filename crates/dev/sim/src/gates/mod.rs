@@ -35,6 +35,8 @@ pub(crate) struct Gates {
     /// The releases that each host has really served.
     pub(crate) served: BTreeSet<(ServiceName, HostId, ReleaseId)>,
     record: Record,
+    /// The record when the log was last copied.
+    copy: Record,
 }
 
 /// The moment at which a leader plans. Windows and alarms are checked as of then, because a plan

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use model::{
-    Fence, ReleaseId, RolloutId,
+    Fence, ReleaseId, RolloutId, ServiceName,
     fleet::{
-        Availability, Change, HostService, MigrationState, Mutation, Outcome, PhaseKind, Purpose,
-        Reply, Request, RolloutKind, RolloutPhase, Service, Task,
+        Availability, Change, Fleet, HostService, MigrationState, Mutation, Outcome, PhaseKind,
+        Purpose, Reply, Request, RolloutKind, RolloutPhase, Service, Task,
     },
     policy::MigratePer,
 };
@@ -19,7 +19,7 @@ use crate::{
     world::{Instance, World},
 };
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Downtime {
     /// The pushes that need a downtime. The value is true if the push had `--downtime`, and false
     /// if a policy asked.
@@ -30,6 +30,7 @@ pub(crate) struct Downtime {
     last_breaking: BTreeMap<ServiceIndex, RolloutId>,
 }
 
+#[derive(Clone)]
 struct RequiredDowntime {
     fence: Fence,
     rollout: RolloutId,
@@ -96,7 +97,9 @@ impl Downtime {
                 .target
                 .as_ref()
                 .is_some_and(|it| it.migrates && !has_migrated(&services[service], &it.id));
-            if has_flag || migrates && services.iter().any(|(name, it)| wants_downtime(name, it)) {
+            let is_wanted =
+                |name| wants_downtime(applied.after, name) || runs_exclusive(applied.before, name);
+            if has_flag || migrates && services.keys().any(is_wanted) {
                 self.requested.insert(*id, has_flag);
             }
         }
@@ -129,8 +132,9 @@ impl Downtime {
             // A joint push stops nothing while it is queued. Until then, another service's policy
             // does not bind this one.
             let is_queued = services.values().any(|other| other.next_id() == Some(active.id));
-            let must_be_down = requested
-                .is_some_and(|has_flag| has_flag || wants_downtime(name, service) || !is_queued);
+            let must_be_down = requested.is_some_and(|has_flag| {
+                has_flag || wants_downtime(applied.after, name) || !is_queued
+            });
             if let Some(lock) = lock.filter(|lock| lock.release.id == target.id && must_be_down) {
                 self.down.insert(
                     number,
@@ -222,8 +226,17 @@ impl Downtime {
     }
 }
 
-fn wants_downtime(name: &model::ServiceName, service: &Service) -> bool {
+fn wants_downtime(fleet: &Fleet, name: &ServiceName) -> bool {
+    let service = &fleet.services[name];
     let targets = service.active().into_iter().chain(service.next()).flat_map(|it| &it.target);
     service.policy.downtime
         || targets.chain(service.last_completed()).any(|it| it.is_exclusive(name))
+        || runs_exclusive(fleet, name)
+}
+
+fn runs_exclusive(fleet: &Fleet, name: &ServiceName) -> bool {
+    fleet.hosts_declaring(name).filter(|(_, it)| !it.stands_by).any(|(_, it)| {
+        let granted = it.change.iter().flat_map(|change| &change.to);
+        it.current.iter().chain(granted).any(|release| release.is_exclusive(name))
+    })
 }

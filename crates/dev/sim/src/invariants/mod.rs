@@ -28,6 +28,7 @@ mod p23_secrets;
 pub(crate) mod p24_jobs;
 pub(crate) mod p26_probation;
 pub(crate) mod p27_data;
+mod p28_stragglers;
 mod recorded;
 pub(crate) mod recoveries;
 pub(crate) mod rollbacks;
@@ -128,6 +129,8 @@ pub(crate) struct Invariants {
     downtime: downtime::Downtime,
     floor: p14_floor::Floor,
     outages: outages::Outages,
+    /// `outages` and `downtime` when the log was last copied.
+    copy: (outages::Outages, downtime::Downtime),
     overrides: overridden::Overrides,
     capacity: p01_capacity::Capacity,
     pub(crate) migrate_once: p02_migrate_once::MigrateOnce,
@@ -152,6 +155,7 @@ impl Invariants {
             downtime: downtime::Downtime::default(),
             floor: p14_floor::Floor::default(),
             outages: outages::Outages::default(),
+            copy: Default::default(),
             overrides: overridden::Overrides::default(),
             capacity: p01_capacity::Capacity::new(scenario.services.len()),
             migrate_once: p02_migrate_once::MigrateOnce::default(),
@@ -177,25 +181,46 @@ impl Invariants {
             self.facts.on_entry(world, applied)?;
         }
         self.jobs.on_entry(world, &self.facts, applied)?;
-        if world.recoveries.has_gap {
-            p09_staged_first::on_entry(world, applied)?;
-            return recorded::check_grants(applied);
-        }
-
+        p09_staged_first::on_entry(world, applied)?;
         if world.scenario.has_probation {
             self.probations.on_entry(world, &self.downtime, applied)?;
         }
+        world.unless_recovering(self.check_history(world, applied))?;
+        if world.recoveries.has_gap {
+            return recorded::check_grants(applied);
+        }
+
         self.data.on_entry(world, applied)?;
-        self.outages.on_entry(applied, &self.downtime);
-        self.capacity.on_entry(world, &self.outages, applied)?;
-        p05_evidence::on_entry(world, &self.outages, applied)?;
         self.failed.on_entry(world, applied)?;
-        p07_joiners::on_entry(world, applied)?;
-        p09_staged_first::on_entry(world, applied)?;
         self.waits.on_entry(world, applied)?;
-        self.acknowledgements.on_entry(applied)?;
         self.intent.on_entry(applied)?;
         recorded::on_entry(applied)?;
+        if world.scenario.database.is_some() {
+            self.floor.on_entry(world, applied);
+            backup::on_entry(world, applied)?;
+            joint::on_entry(world, applied)?;
+        }
+        Ok(())
+    }
+
+    /// The checks that follow the log's history. Each also updates its records, even if another's
+    /// violation is excused.
+    fn check_history(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
+        self.outages.on_entry(applied, &self.downtime);
+        let verdicts = [
+            self.capacity.on_entry(world, &self.outages, applied),
+            p05_evidence::on_entry(world, &self.outages, applied),
+            p07_joiners::on_entry(world, applied),
+            self.acknowledgements.on_entry(applied),
+            self.check_rollbacks(world, applied),
+            self.check_downtime(world, applied),
+            p28_stragglers::on_entry(world, &self.overrides, applied),
+            p12_caller::on_entry(world, &self.overrides, &self.probations, applied),
+        ];
+        verdicts.into_iter().collect()
+    }
+
+    fn check_rollbacks(&self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         rollbacks::on_entry(applied, |rollback| {
             // A stop for a restore suspends the active rollout, and empties the queue.
             let active = applied.after.services[&rollback.service].active();
@@ -204,17 +229,36 @@ impl Invariants {
             world
                 .exempts(Exception::RestoredRollback, applied.invalidates_rollback(world, rollback))
                 || world.exempts(Exception::DequeuedRollback, is_dequeued)
-        })?;
+        })
+    }
+
+    fn check_downtime(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
         if world.scenario.database.is_some() {
-            self.floor.on_entry(world, applied);
             self.downtime.inherit_on_retry(applied);
             self.downtime.on_entry(world, applied)?;
-            backup::on_entry(world, applied)?;
-            joint::on_entry(world, applied)?;
         } else if world.scenario.has_data {
             self.downtime.record_request(applied);
         }
-        p12_caller::on_entry(world, &self.overrides, &self.probations, applied)
+        Ok(())
+    }
+
+    /// The log is copied.
+    pub(crate) fn on_copy(&mut self) {
+        self.copy = (self.outages.clone(), self.downtime.clone());
+    }
+
+    /// A cluster begins from the copy of the log, or from nothing.
+    pub(crate) fn on_new_cluster(&mut self, world: &World, has_copy: bool) {
+        (self.outages, self.downtime) =
+            if has_copy { self.copy.clone() } else { Default::default() };
+        self.acknowledgements = Default::default();
+        self.probations.on_new_cluster(world);
+        self.adopt(world);
+    }
+
+    /// The log may have taken state from a disk.
+    pub(crate) fn adopt(&mut self, world: &World) {
+        self.outages.adopt(world);
     }
 
     /// A host leaves or joins the balancer.
@@ -229,7 +273,7 @@ impl Invariants {
         }
         p13_no_gap::check_leave(world, &self.overrides, instance)?;
         self.batches.check_disruption(world, instance)?;
-        self.capacity.check_disruption(world, &self.overrides, instance)
+        world.unless_recovering(self.capacity.check_disruption(world, &self.overrides, instance))
     }
 
     /// A process is about to be stopped.
@@ -238,7 +282,7 @@ impl Invariants {
         p04_order::check_stop(world, instance)?;
         p13_no_gap::check_stop(world, instance)?;
         self.batches.check_disruption(world, instance)?;
-        self.capacity.check_disruption(world, &self.overrides, instance)
+        world.unless_recovering(self.capacity.check_disruption(world, &self.overrides, instance))
     }
 
     /// A process is about to be started.
@@ -393,9 +437,6 @@ impl Invariants {
     /// The run has settled.
     pub(crate) fn check_settled(&mut self, world: &World) -> Verdict {
         p13_no_gap::check_settled(world)?;
-        if world.recoveries.has_gap {
-            return Ok(());
-        }
         p11_acknowledged::check_settled(world)
     }
 }

@@ -11,8 +11,9 @@ use model::{
 };
 
 use super::{AppliedEntry, downtime::Downtime};
+use crate::world::World;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Outages {
     /// The services that an operator has stopped. The value is the active rollout, if the stop may
     /// suspend it for a database restore.
@@ -23,7 +24,7 @@ pub(crate) struct Outages {
     /// Releases below this schema generation may no longer work, because of a migration, a
     /// contract or a restore.
     floor: u32,
-    /// The services on a restored database.
+    /// The services whose database was restored, or has migrations that a lost log knew of.
     restored: BTreeSet<ServiceName>,
 }
 
@@ -34,6 +35,19 @@ impl Outages {
         self.track_requests(applied);
         // A push after a restore also ends a stop.
         self.stops.retain(|name, _| applied.after.services[name].stopped().is_some());
+    }
+
+    /// Takes the stops and the floor that hosts have brought from a lost log.
+    pub(crate) fn adopt(&mut self, world: &World) {
+        for (name, service) in &world.fleet.services {
+            if service.stopped().is_some() && world.was_requested(|it| *it == Request::Stop) {
+                self.stops.entry(name.clone()).or_default();
+            }
+            if !service.migrations().is_empty() || service.is_irreversible() {
+                self.restored.insert(name.clone());
+            }
+            self.floor = self.floor.max(service.database().floor.generation);
+        }
     }
 
     pub(crate) fn is_stopped(&self, name: &ServiceName) -> bool {
@@ -112,6 +126,9 @@ impl Outages {
                     .entry(name.clone())
                     .or_insert(fleet.services[name].active_id().filter(|_| may_need_restore));
             }
+            Some(Request::Remove(_)) => {
+                self.stops.entry(name.clone()).or_default();
+            }
             Some(Request::SetSchema { .. } | Request::RecordRestore { .. }) => {
                 self.restored.extend(with_partners(fleet, name).map(|(name, _)| name.clone()));
                 let floors = applied
@@ -145,6 +162,7 @@ impl Outages {
                 && (service.is_ahead(release) || service.will_migrate(release))
         };
         service.last_completed().is_some_and(is_too_old)
+            || self.restored.contains(name) && service.is_irreversible()
             || service.active().is_some_and(|active| {
                 active.before.iter().chain(&active.target).any(is_too_old)
                     || active.before.as_ref().is_some_and(is_too_new)

@@ -59,6 +59,16 @@ impl Overrides {
             self.hosts.insert((service, host));
             self.broken.insert((service, host));
         }
+        // P6 tests the cause: both releases of a rollback have failed.
+        if let Mutation::Report { service, report: model::fleet::Report::Stuck { .. }, .. } =
+            applied.mutation
+            && let Some(number) = world.service_number(service)
+            && let Some(before) = applied.before.services.get(service)
+        {
+            let remaining = applied.after.services[service].quarantine();
+            let lifted = before.quarantine().keys().filter(|it| !remaining.contains_key(*it));
+            self.unquarantined.extend(lifted.map(|release| (number, release.clone())));
+        }
         if let Some(release) = applied.unquarantined() {
             let was_quarantined = |name| {
                 applied

@@ -182,9 +182,6 @@ impl Capacity {
         overrides: &Overrides,
         instance: Instance,
     ) -> Verdict {
-        if world.recoveries.has_gap {
-            return Ok(());
-        }
         let Instance { host, service, .. } = instance;
         let counts = |host: HostIndex| {
             let record = world.fleet.hosts.get(&world.hosts[host].name);
@@ -197,7 +194,9 @@ impl Capacity {
         };
         self.taken_out[service]
             .retain(|host, fence| change(*host) == Some(*fence) && counts(*host));
-        let Some(fence) = change(host) else { return Ok(()) };
+        let Some(fence) = change(host).filter(|_| world.service_record(service).is_some()) else {
+            return Ok(());
+        };
         self.update_budget(&world.fleet, &world.services[service], service);
         if !counts(host)
             || !world.is_in_service(host, service)

@@ -33,7 +33,11 @@ pub(crate) fn on_entry(world: &World, outages: &Outages, applied: &AppliedEntry<
             let is_stopped = change.phase == PhaseKind::Stuck
                 && (outages.is_stopped(name) && parks_host(mutation, host)
                     || has_downtime && stops_host(mutation, host));
-            if holds_slot(after, host, name, change.fence)
+            // A parked host gives its slot up with the service.
+            let is_undeclared = change.phase == PhaseKind::Parked
+                && matches!(mutation, Mutation::Enrol(it) if it.host == *host && !it.declares.contains_key(name));
+            if is_undeclared
+                || holds_slot(after, host, name, change.fence)
                 || frees_slot(mutation, host, change.fence)
                 || world.exempts(Exception::StuckHostStopped, is_stopped)
                 || world.exempts(

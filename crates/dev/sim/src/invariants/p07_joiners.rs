@@ -1,7 +1,7 @@
 //! P7 joiners: a new host gets the last completed release, or the release being rolled out once its
 //! canary wave has soaked. It never gets a failed or unproven release.
 
-use model::fleet::{Fleet, Outcome, PartState, Purpose, Rollout, RolloutPhase};
+use model::fleet::{Fleet, Outcome, PartState, Purpose, Request, Rollout, RolloutPhase};
 
 use super::{AppliedEntry, Verdict, downtime::is_stop};
 use crate::{coverage::Exception, world::World};
@@ -10,6 +10,9 @@ use crate::{coverage::Exception, world::World};
 fn accepts_joiners(rollout: &Rollout) -> bool {
     let changed = rollout.parts.values().any(|part| part.state == PartState::Changed);
     let soaked = rollout.waves > 1 || rollout.waves == 1 && rollout.wave_soaked;
+    // All its hosts had soaked the release before it began.
+    let soaked = soaked
+        || rollout.waves == 0 && rollout.parts.values().all(|it| it.state != PartState::Pending);
     changed && soaked || rollout.parts.values().all(|part| part.state == PartState::Dropped)
 }
 
@@ -18,17 +21,21 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
     for (name, service) in &after.services {
         let previous = before.services.get(name);
         let last = service.last_completed();
-        if last != previous.and_then(|previous| previous.last_completed()) {
+        let is_removed = last.is_none() && matches!(applied.request(), Some(Request::Remove(_)));
+        if last != previous.and_then(|previous| previous.last_completed()) && !is_removed {
             let proven = service.rollouts().values().rev().find(|rollout| {
                 rollout.outcome() == Some(&Outcome::Completed) && rollout.target.as_ref() == last
             });
-            // A stopped service only stores new secrets, for its next start.
-            let is_stored = previous.is_some_and(|previous| {
-                previous.stopped().is_some()
-                    && previous.last_completed().map(|it| &it.id) == last.map(|it| &it.id)
-            });
+            // A service that cannot restart only stores new secrets, for its next start.
+            let same_code =
+                previous.filter(|it| it.last_completed().map(|it| &it.id) == last.map(|it| &it.id));
+            let is_stopped = same_code.is_some_and(|it| it.stopped().is_some());
+            let is_stranded = world.recoveries.lost_clusters > 0
+                && matches!(applied.request(), Some(Request::ChangeSecrets(_)))
+                && same_code.is_some_and(|it| it.is_irreversible() || it.secrets.is_outdated());
             if !proven.is_some_and(|rollout| rollout.is_proven())
-                && !world.exempts(Exception::SecretsWhileStopped, is_stored)
+                && !world.exempts(Exception::SecretsWhileStopped, is_stopped)
+                && !world.exempts(Exception::SecretsAfterLoss, is_stranded)
             {
                 return Err(("P7", format!("{last:?} has completed, and no host has it")));
             }
@@ -43,7 +50,8 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
             let is_new = recorded
                 .and_then(|recorded| recorded.change.as_ref())
                 .is_none_or(|recorded| recorded.fence != change.fence);
-            if is_new && change.to.as_ref() != last && !is_stop(service, change) {
+            let expected = if host_service.stands_by { None } else { last };
+            if is_new && change.to.as_ref() != expected && !is_stop(service, change) {
                 return Err((
                     "P7",
                     format!("{host} is to converge on {:?}, and {last:?} has completed", change.to),

@@ -1,6 +1,8 @@
 //! P12 the caller knows: a rollout's reported outcome matches the real state of its hosts.
 
-use model::fleet::{Availability, EventKind, Outcome, PartState, Rollout, RolloutPhase, Service};
+use model::fleet::{
+    Availability, EventKind, Outcome, PartState, Request, Rollout, RolloutPhase, Service,
+};
 
 use super::{AppliedEntry, Verdict, overridden::Overrides, p26_probation::Probations};
 use crate::{ServiceIndex, coverage::Exception, scenario::Defect, world::World};
@@ -122,6 +124,16 @@ fn other_cause(world: &World, rollout: &Rollout) -> Option<Exception> {
     cause
 }
 
+/// Whether an operator has restored a database that lacks the target's migration. A host that had
+/// changed then stays stopped after a drain (P14).
+fn was_migration_undone(world: &World, service: &Service, rollout: &Rollout) -> bool {
+    let Some(target) = &rollout.target else { return false };
+    service.will_migrate(target)
+        && world.was_requested(
+            |it| matches!(it, Request::SetSchema { undo, .. } if undo.contains(&target.id)),
+        )
+}
+
 fn check_outcome(
     world: &World,
     overrides: &Overrides,
@@ -156,7 +168,13 @@ fn check_outcome(
                 };
                 let node = &world.hosts[host];
                 let ledger = &node.disks[number].ledger;
-                if !node.terminated && ledger.change.is_none() && ledger.serving != rollout.target {
+                let awaits_migration =
+                    || ledger.serving.is_none() && was_migration_undone(world, service, rollout);
+                if !node.terminated
+                    && ledger.change.is_none()
+                    && ledger.serving != rollout.target
+                    && !world.exempts(Exception::RestoreAfterChange, awaits_migration())
+                {
                     let text = format!(
                         "{} has completed, and h{host} serves {:?}",
                         rollout.id, ledger.serving

@@ -5,13 +5,13 @@
 mod evidence;
 mod rollback;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    ReleaseId, RolloutId,
+    ReleaseId, RolloutId, ServiceName,
     fleet::{
-        EventKind, Fleet, Mutation, Obstacle, Outcome, Probation, ProbationState, RolloutKind,
-        Step, Task,
+        EventKind, Fleet, Mutation, Obstacle, Outcome, PartState, Probation, ProbationState,
+        Rollout, RolloutKind, Step, Task,
     },
     host::Symptom,
     planner::HoldReason,
@@ -28,7 +28,10 @@ use crate::{
 
 const CASES: &[&str] = &[
     "passed",
-    "ended early",
+    "replaced",
+    "paused",
+    "passed its retrial",
+    "skips an unproven release",
     "crash loop",
     "hang",
     "failed under a new leader",
@@ -51,9 +54,13 @@ const REPEATED_MS: u64 = 32_000;
 #[derive(Default)]
 pub(crate) struct Probations {
     running: Vec<Watch>,
+    unproven: Unproven,
     evidence: Evidence,
     rollbacks: Rollbacks,
 }
+
+/// The pushes that have failed their probation or were replaced during it, and since when.
+type Unproven = BTreeMap<(ServiceName, RolloutId), SimTime>;
 
 /// A push that must be on probation.
 struct Watch {
@@ -62,8 +69,11 @@ struct Watch {
     services: Vec<ServiceIndex>,
     began: SimTime,
     first_term: u64,
-    /// The time for which a leader could commit.
+    /// The time for which a leader could commit, with no stop or other open rollout.
     led_ms: u64,
+    /// The time for which another rollout has certainly changed hosts, or a service was stopped.
+    paused_ms: u64,
+    was_paused: bool,
     /// The term, and the time since which its leader should have ended the probation.
     due: Option<(u64, SimTime)>,
     /// The release really failed when a leader decided so. The entry may be committed much later.
@@ -76,29 +86,82 @@ impl Watch {
         records.map(|it| ms(it.policy.probation)).max().unwrap_or(0)
     }
 
-    fn has_later_rollout(&self, world: &World) -> bool {
+    fn open_rollouts<'a>(&self, world: &'a World) -> Vec<&'a Rollout> {
+        let records = self.services.iter().filter_map(|it| world.service_record(*it));
+        records.flat_map(|it| [it.active(), it.next()]).flatten().collect()
+    }
+
+    /// Whether another release has completed, or a wider push of this one.
+    fn is_replaced(&self, world: &World) -> bool {
+        self.services.iter().filter_map(|it| world.service_record(*it)).any(|service| {
+            service.last_completed().is_some_and(|it| it.id != self.release)
+                || service.running_probation().is_some_and(|(push, _)| push.id > self.push)
+        })
+    }
+
+    fn is_stopped(&self, world: &World) -> bool {
         let mut records = self.services.iter().filter_map(|it| world.service_record(*it));
-        records.any(|it| it.rollouts().keys().next_back() != Some(&self.push))
+        records.any(|it| it.stopped().is_some() && !it.policy.probation.is_zero())
+    }
+
+    fn has_hung_process(&self, world: &World) -> bool {
+        self.services.iter().flat_map(|it| world.processes(*it)).any(|(it, _)| world.hangs(it))
+    }
+
+    fn may_be_interrupted(&self, world: &World, mutation: &Mutation) -> bool {
+        let mut records = self.services.iter().filter_map(|it| world.service_record(*it));
+        self.length_ms(world) == 0
+            || records.any(|it| it.is_removed())
+            || matches!(mutation, Mutation::Choose { disk: Some(_), .. })
     }
 }
 
 impl Probations {
+    /// No probation may outlast a recovery. The earlier verdicts are those of the surviving log.
+    pub(super) fn on_new_cluster(&mut self, world: &World) {
+        self.running.clear();
+        self.rollbacks.unacknowledged.clear();
+        let rollouts = world.fleet.services.values().flat_map(|it| it.rollouts().values());
+        let unproven =
+            rollouts.filter(|it| it.probation.as_ref().is_some_and(Probation::is_unproven));
+        self.unproven = unproven.map(|push| ((push.service.clone(), push.id), world.at)).collect();
+    }
+
     pub(crate) fn on_sample(&mut self, world: &World) -> Verdict {
         self.evidence.sample(world);
         for watch in &mut self.running {
-            if world.working_leader().is_none() {
+            let open = watch.open_rollouts(world);
+            let mut parts = open.iter().flat_map(|it| it.parts.values());
+            let has_leader = world.working_leader().is_some();
+            let is_stopped = watch.is_stopped(world);
+            let is_paused =
+                has_leader && (is_stopped || parts.any(|it| it.state == PartState::Changing));
+            if std::mem::replace(&mut watch.was_paused, is_paused) && is_paused {
+                world.count_probation_case("paused");
+                watch.paused_ms += SAMPLE_INTERVAL_MS;
+            }
+
+            let is_held =
+                |it: &&Rollout| !it.is_rollback() && (it.paused.is_some() || it.is_halted());
+            if !has_leader || !open.iter().all(is_held) || !world.is_recovery_complete() {
                 watch.due = None;
                 continue;
             }
+            let is_counting = open.is_empty() && !is_stopped;
+            if is_counting {
+                watch.led_ms += SAMPLE_INTERVAL_MS;
+            }
 
-            watch.led_ms += SAMPLE_INTERVAL_MS;
             let repeated = (world.terms - watch.first_term) * (REPEATED_MS + REACTION_MS);
             let slowest_clock = watch.led_ms * (1000 - world.scenario.noise.drift) / 1000;
             let fails =
                 |it: &ServiceIndex| self.evidence.demands_failure(world, *it, &watch.release);
             let reason = if watch.services.iter().any(fails) {
                 "it fails on most hosts"
-            } else if slowest_clock > watch.length_ms(world) + repeated {
+            } else if is_counting
+                && !watch.has_hung_process(world)
+                && slowest_clock > watch.length_ms(world) + repeated
+            {
                 "its time is over"
             } else {
                 watch.due = None;
@@ -146,6 +209,7 @@ impl Probations {
             self.follow(world, downtime, applied, watch)?;
         }
         self.begin_watches(world, applied);
+        self.check_retrials(world, applied)?;
         self.rollbacks.on_entry(world, applied)?;
 
         for (number, name) in world.services.iter().enumerate() {
@@ -173,6 +237,31 @@ impl Probations {
 
     fn watched_push(&self, service: ServiceIndex) -> Option<RolloutId> {
         self.running.iter().find(|it| it.services.contains(&service)).map(|it| it.push)
+    }
+
+    fn mark_unproven(&mut self, world: &World, watch: &Watch) {
+        for service in &watch.services {
+            self.unproven.insert((world.services[*service].clone(), watch.push), world.at);
+        }
+    }
+
+    fn check_retrials(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {
+        for (name, service) in &applied.after.services {
+            let has_passed = |id: &RolloutId| {
+                let probation = service.rollouts().get(id).and_then(|it| it.probation.as_ref());
+                probation.is_some_and(|it| !it.is_unproven())
+            };
+            for ((_, id), since) in
+                self.unproven.extract_if(.., |(own, id), _| own == name && has_passed(id))
+            {
+                world.count_probation_case("passed its retrial");
+                let elapsed = (world.at - since + 1) * (1000 + world.scenario.noise.drift) / 1000;
+                require(elapsed >= ms(service.policy.probation), || {
+                    format!("{id} passes its retrial after only {elapsed} ms")
+                })?;
+            }
+        }
+        Ok(())
     }
 
     fn begin_watches(&mut self, world: &World, applied: &AppliedEntry<'_>) {
@@ -204,10 +293,12 @@ impl Probations {
                 began: world.at,
                 first_term: world.terms,
                 led_ms: 0,
+                paused_ms: 0,
+                was_paused: false,
                 due: None,
                 has_evidence: false,
             };
-            if watch.length_ms(world) > 0 && !watch.has_later_rollout(world) {
+            if watch.length_ms(world) > 0 && matches!(applied.mutation, Mutation::Plan { .. }) {
                 self.running.push(watch);
             }
         }
@@ -226,7 +317,8 @@ impl Probations {
         match push.and_then(|it| it.probation.as_ref()).map(Probation::state) {
             Some(ProbationState::Passed) => {
                 world.count_probation_case("passed");
-                let elapsed = world.at - watch.began;
+                // A leader sees a pause late, and samples miss the gaps between two hosts.
+                let elapsed = world.at - watch.began - watch.paused_ms / 2;
                 let fastest_clock = (elapsed + 1) * (1000 + world.scenario.noise.drift) / 1000;
                 require(fastest_clock >= watch.length_ms(world), || {
                     format!("{id} passes its probation after only {elapsed} ms")
@@ -234,14 +326,27 @@ impl Probations {
             }
             Some(ProbationState::RolledBack { failure, .. }) => {
                 check_failure(world, &watch, failure.symptom)?;
-                self.rollbacks.check_start(world, downtime, applied, &watch)?;
+                self.rollbacks.check_start(
+                    world,
+                    downtime,
+                    applied,
+                    &watch,
+                    &failure.service,
+                    &self.unproven,
+                )?;
+                self.mark_unproven(world, &watch);
             }
             Some(ProbationState::Failed { failure, obstacle }) => {
                 check_failure(world, &watch, failure.symptom)?;
                 rollback::check_obstacle(world, downtime, &watch, &failure.service, obstacle)?;
+                self.mark_unproven(world, &watch);
             }
-            Some(ProbationState::Interrupted) if watch.length_ms(world) == 0 => (),
-            _ if watch.has_later_rollout(world) => world.count_probation_case("ended early"),
+            Some(ProbationState::Interrupted)
+                if watch.may_be_interrupted(world, applied.mutation) => {}
+            _ if watch.is_replaced(world) => {
+                world.count_probation_case("replaced");
+                self.mark_unproven(world, &watch);
+            }
             _ => self.running.push(watch),
         }
         Ok(())

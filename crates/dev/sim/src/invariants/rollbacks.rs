@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use model::fleet::{
-    EventKind, Fleet, MigrationState, Outcome, PartState, PhaseKind, Reply, Rollout, RolloutKind,
-    RolloutPhase,
+    EventKind, Fleet, MigrationState, MissingSecrets, Outcome, PartState, PhaseKind, Reply,
+    Rollout, RolloutKind, RolloutPhase,
 };
 
 use super::{AppliedEntry, Verdict};
@@ -94,6 +94,10 @@ fn is_blocked(fleet: &Fleet, rollback: &Rollout) -> bool {
             || unfinished.iter().any(|due| due.generation < target.generation())
             || fleet.hosts_declaring(name).any(|(host, host_service)| {
                 host_service.staging_errors.contains_key(&target.id)
+                    || matches!(
+                        service.secrets.check(host, host_service, target),
+                        Err(MissingSecrets::Outdated | MissingSecrets::Grant)
+                    )
                     || host_service.change.as_ref().is_some_and(|change| {
                         change.phase == PhaseKind::Stuck
                             && member

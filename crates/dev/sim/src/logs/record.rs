@@ -80,7 +80,7 @@ fn unit_test_logs(folder: &Path) -> Result<Vec<Log>> {
     Ok(logs)
 }
 
-fn simulator_logs(seed: u64) -> [Log; 7] {
+fn simulator_logs(seed: u64) -> [Log; 10] {
     if seed.is_multiple_of(100) {
         eprintln!("sim: recording seed {seed}");
     }
@@ -90,6 +90,9 @@ fn simulator_logs(seed: u64) -> [Log; 7] {
         (" --advice", world::run(&Scenario::with_advice(seed), false)),
         (" --fast", world::run(&Scenario::draw(seed).with_fast_rollouts(), false)),
         (" --cron", world::run(&Scenario::draw(seed).with_jobs(), false)),
+        (" --probation", world::run(&Scenario::draw_with_partners(seed).with_probation(), false)),
+        (" --data", world::run(&Scenario::draw(seed).with_data(), false)),
+        (" --recoveries", world::run(&Scenario::draw_small(seed).with_recoveries(), false)),
         (" --systems", system::run(seed, false, false)),
         (" --systems --gates", system::run(seed, true, false)),
     ]

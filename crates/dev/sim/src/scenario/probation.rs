@@ -45,9 +45,17 @@ impl Scenario {
         self.items.retain(|(_, item)| pushed(item).is_none_or(|it| it <= LAST_EARLY_RELEASE));
         let last = self.items.iter().filter_map(|(_, item)| pushed(item)).max().unwrap_or(0);
         let mut at = rng.between(60_000, 140_000);
+        let mut sequence = Rng::new(self.seed, 719);
         for release in last + 1..=last + 1 + rng.index(3) {
             self.add_watched_push(&mut rng, at, release);
             at += rng.between(60_000, 180_000);
+            if sequence.one_in(3) {
+                at -= 40_000;
+            }
+            if sequence.one_in(3) {
+                let service = sequence.index(self.services.len());
+                self.items.push((at - sequence.below(60_000), Item::Restart { service }));
+            }
         }
         self.items.sort_by_key(|(at, _)| *at);
         self

@@ -150,6 +150,7 @@ impl World {
             migrated: BTreeMap::new(),
             migrated_before: BTreeMap::new(),
             holdings: BTreeMap::new(),
+            kept_data: BTreeMap::new(),
             system: Some(declaration),
         };
         self.propose(host, Mutation::Enrol(enrolment), move |world, is_accepted| {

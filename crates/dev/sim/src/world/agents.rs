@@ -258,6 +258,7 @@ impl World {
             migrated: Default::default(),
             migrated_before: Default::default(),
             holdings: Default::default(),
+            kept_data: Default::default(),
             system: None,
         };
         if self.scenario.has_recoveries {

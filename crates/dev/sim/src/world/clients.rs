@@ -25,6 +25,8 @@ pub(crate) struct PushRecord {
     pub(crate) service: ServiceIndex,
     pub(crate) release: ReleaseId,
     pub(crate) acknowledged: Option<RolloutId>,
+    /// Its rollout when the log was last copied.
+    pub(super) in_copy: Option<RolloutId>,
 }
 
 impl World {
@@ -36,6 +38,7 @@ impl World {
                     service,
                     release: release.id.clone(),
                     acknowledged: None,
+                    in_copy: None,
                 });
                 Some(self.pushes.len() - 1)
             }

@@ -66,9 +66,6 @@ impl World {
     }
 
     pub(super) fn check_gated_plan(&mut self, index: usize, plan: &Plan) {
-        if self.recoveries.has_gap {
-            return;
-        }
         let leader = &self.leaders[index];
         let Some(gates) = self.gates.as_mut().filter(|_| leader.is_leader()) else { return };
         let planning = Planning {
@@ -76,15 +73,13 @@ impl World {
             clock: self.hosts[leader.host].clock,
             sightings: &leader.sightings,
         };
-        if let Err((promise, text)) = gates.check_plan(&self.fleet, &planning, plan) {
+        let verdict = gates.check_plan(&self.fleet, &planning, plan);
+        if let Err((promise, text)) = self.unless_recovering(verdict) {
             self.record_violation(promise, text);
         }
     }
 
     pub(super) fn check_gated_entry(&mut self, applied: &AppliedEntry<'_>) {
-        if self.recoveries.has_gap {
-            return;
-        }
         let Some(gates) = &mut self.gates else { return };
         if let Mutation::Report { host, service, .. } = applied.mutation
             && let Some(node) = self.hosts.iter().find(|node| node.name == *host)
@@ -100,7 +95,8 @@ impl World {
             at: self.at,
             revision: applied.before.revision,
         });
-        if let Err((promise, text)) = gates.on_entry(applied, moment, self.at) {
+        let verdict = gates.on_entry(applied, moment, self.at);
+        if let Err((promise, text)) = self.unless_recovering(verdict) {
             self.record_violation(promise, text);
         }
     }

@@ -10,7 +10,7 @@ use std::{
 
 use model::{
     Revision, ServiceName, Timestamp,
-    fleet::{Command, Fleet, Mutation, Reply},
+    fleet::{Command, Fleet, Mutation, Obstacle, Refusal, Rejection, Reply},
     host::Sighting,
     planner::{self, Sightings},
 };
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     HostIndex, SimTime,
-    coverage::{ELECTED, Group, hold_label},
+    coverage::{ELECTED, Exception, Group, hold_label},
     gates::PlanTime,
     invariants::AppliedEntry,
 };
@@ -47,16 +47,23 @@ pub(crate) struct Leader {
     pending: VecDeque<Mutation>,
     is_plan_scheduled: bool,
     /// The leader waits before it retries a refused plan. Services that share a database are
-    /// planned from the same state, so one service's plan can invalidate another's.
+    /// planned from the same state, so one service's plan can invalidate another's. So can a job's
+    /// start, which does not change its service's revision.
     is_backing_off: bool,
     wake: Option<SimTime>,
     sequence: u64,
     /// With gates: when it planned last.
     pub(super) plan_time: PlanTime,
     successors: planner::Successors,
-    refused: BTreeMap<ServiceName, (Revision, SimTime)>,
+    refused: BTreeMap<ServiceName, RefusedPlan>,
     /// The holds of its last plan.
     pub(crate) holds: Vec<planner::Hold>,
+}
+
+struct RefusedPlan {
+    planned_at: Revision,
+    retry_at: SimTime,
+    by_job: bool,
 }
 
 impl Leader {
@@ -111,8 +118,10 @@ impl World {
         };
         self.record_secrets(&applied);
         self.record_job_entry(&applied);
+        self.review_disks(&applied);
         self.check_invariants(|invariants, world| invariants.on_entry(world, &applied));
         self.check_gated_entry(&applied);
+        self.review_completion();
         self.storage.assign_backup_id(&before, &after);
         let events = after.events.iter().rev().take_while(|event| event.revision == revision);
         let endings = events
@@ -267,8 +276,9 @@ impl World {
         let leader = &mut self.leaders[index];
         let backoff_until = |mutation: &Mutation| match mutation {
             Mutation::Plan { service, planned_at, .. } => {
-                let (revision, until) = leader.refused.get(service)?;
-                (revision == planned_at && at < *until).then_some(*until)
+                let refused = leader.refused.get(service)?;
+                (refused.planned_at == *planned_at && at < refused.retry_at)
+                    .then_some(refused.retry_at)
             }
             _ => None,
         };
@@ -277,12 +287,14 @@ impl World {
             mutations.into_iter().filter(|mutation| backoff_until(mutation).is_none()).collect();
         let wake = wake.into_iter().chain(backoff).chain(poll).min();
         let busy = !leader.pending.is_empty();
+        let by_job = leader.refused.values().any(|it| it.by_job && at < it.retry_at);
         for number in 0..self.leaders[index].holds.len() {
             let name = hold_label(&self.leaders[index].holds[number].why);
             self.coverage.hit(Group::Hold, name);
         }
-        self.leaders[index].is_backing_off =
-            backoff.is_some() && self.scenario.sharing_database(0).len() > 1;
+        self.leaders[index].is_backing_off = backoff.is_some()
+            && (self.scenario.sharing_database(0).len() > 1
+                || self.coverage.exempts(Exception::JobBeforePlan, by_job));
         self.check_invariants(|invariants, world| {
             invariants.check_plan(world, &world.leaders[index], &fleet)
         });
@@ -340,7 +352,15 @@ impl World {
         if results.iter().all(Result::is_err)
             && let Some(leader) = self.leaders.get_mut(index)
         {
-            leader.refused.insert(service.clone(), (*planned_at, self.at + REFUSED_RETRY_MS));
+            let by_job = results.iter().any(|result| {
+                matches!(
+                    result,
+                    Err(Refusal::Rejected(Rejection::Blocked(Obstacle::JobRunning { .. })))
+                )
+            });
+            let retry_at = self.at + REFUSED_RETRY_MS;
+            let refused = RefusedPlan { planned_at: *planned_at, retry_at, by_job };
+            leader.refused.insert(service.clone(), refused);
         }
     }
 

@@ -148,20 +148,11 @@ type Slot = usize;
 pub(crate) fn run(scenario: &Scenario, with_trace: bool) -> RunResult {
     let mut world = World::new(scenario.clone(), with_trace);
     let events = world.run_events();
-    let mut coverage = if scenario.has_recoveries && !scenario.has_data {
-        world.recoveries.coverage
-    } else if scenario.has_probation || scenario.has_data {
-        // Its cases are counted with the exceptions.
-        Coverage::default()
-    } else if let Some(gates) = world.gates {
-        gates.coverage
-    } else if scenario.has_advice {
-        world.on_call.coverage
-    } else if scenario.has_jobs {
-        world.jobs.coverage
-    } else {
-        world.coverage
-    };
+    let mut coverage = world.coverage;
+    let gates = world.gates.map(|gates| gates.coverage).unwrap_or_default();
+    for part in [gates, world.recoveries.coverage, world.on_call.coverage, world.jobs.coverage] {
+        coverage.merge(&part);
+    }
     coverage.merge(world.exceptions.get_mut());
     RunResult {
         violation: world.violation,

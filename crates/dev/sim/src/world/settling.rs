@@ -44,9 +44,9 @@ impl World {
         }
         self.resolve_gate_holds();
         self.resolve_recovery_holds();
-        // Some holds show only while a window is open. Shift the rounds, so that they do not always
-        // find it closed.
-        let drift = if self.gates.is_some() { 1100 } else { 0 };
+        // Some holds show only while a window is open, or between jobs. Shift the rounds, so that
+        // they do not always miss those.
+        let drift = if self.gates.is_some() || !self.jobs.processes.is_empty() { 1100 } else { 0 };
         self.schedule(ROUND_INTERVAL_MS + drift, SimEvent::OperatorRound);
     }
 
@@ -132,8 +132,9 @@ impl World {
             {
                 requests.push(Request::Include { host: host.clone() });
             }
-            // A host that could not roll back keeps its slot until an operator breaks it.
-            if host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck) {
+            // A host that could not roll back keeps its slot until an operator breaks it. That is a
+            // retry, so hosts that fail in turn would keep a hopeless rollback open.
+            if host_service.is_stuck() && !self.is_rollback_failing(number, service) {
                 requests.push(Request::BreakSlot { host: host.clone() });
             }
             // The agent reports an external deregistration, but does not undo it. Draining the host
@@ -155,6 +156,17 @@ impl World {
             }
         }
         requests
+    }
+
+    /// Whether a host is on its way back to a release that will fail there.
+    fn is_rollback_failing(&self, number: ServiceIndex, service: &model::fleet::Service) -> bool {
+        let undo = service.active().filter(|it| it.is_undo());
+        let Some(target) = undo.and_then(|it| it.target.as_ref()) else { return false };
+        let spec = self.release_spec(number, &target.id);
+        self.fleet.hosts_declaring(&self.services[number]).any(|(host, record)| {
+            record.change.as_ref().is_some_and(|it| it.phase == PhaseKind::Joining)
+                && spec.defect_on(self.names[host]).is_some()
+        })
     }
 
     /// Hosts that are down can use up the budget. The operator then aborts the rollout, or excludes
@@ -191,8 +203,12 @@ impl World {
                     && recorded.running_probation().is_none()
             })
         });
+        // The log never gets the grant of a host that is stuck on a faulty release. It shows a hold.
+        let mut records = self.services.iter().flat_map(|name| self.fleet.hosts_declaring(name));
+        let is_stuck = records.any(|(_, it)| it.was_stuck && it.change.is_none());
         services
             && self.is_database_settled()
+            && (self.is_recovery_complete() || is_stuck)
             && (0..self.hosts.len()).all(|host| {
                 self.hosts[host].terminated
                     || (0..self.services.len()).all(|service| self.host_is_settled(host, service))

@@ -12,7 +12,7 @@ impl Fleet {
     pub(in crate::fleet) fn stored_operator(&self, by: &Operator) -> Operator {
         let caller = by.caller.clone().filter(|_| self.level >= since::CALLERS);
         let caller = caller.map(|caller| Box::new(Caller { ticket: None, ..*caller }));
-        Operator { caller, rights: Rights::default(), ..by.clone() }
+        Operator { caller, expected_policy: None, rights: Rights::default(), ..by.clone() }
     }
 
     /// Checks that a follower may propose this command.
@@ -48,12 +48,14 @@ impl Fleet {
             | Mutation::Freeze { by }
             | Mutation::Thaw { by }
             | Mutation::Choose { by, .. }
+            | Mutation::SetLost { by, .. }
             | Mutation::Ban { by, .. }
             | Mutation::LiftBan { by, .. } => require_caller(by),
             Mutation::Depart { evidence: Evidence::Removed(by), .. } => require_caller(by),
             Mutation::Depart { evidence: Evidence::Terminated, .. }
             | Mutation::Report { report: Report::HandedOff { .. }, .. }
             | Mutation::MarkSilent { .. }
+            | Mutation::LogReverted { .. }
             | Mutation::Plan { .. }
             | Mutation::Job { .. }
             | Mutation::ParkHost { .. }

@@ -19,10 +19,15 @@ use crate::{
 /// protects requests that the drain cannot see.
 const MAX_ROLLBACK_SETTLE: Duration = Duration::from_secs(5);
 
-/// The completed releases that always count as in use: the current one and the target of
-/// `rollback`.
-fn completed_in_use(service: &Service) -> impl Iterator<Item = &Release> {
-    service.last_completed().into_iter().chain(service.previous_in_use())
+/// The completed releases that always count as in use: the current one, the target of `rollback`,
+/// and that of a probation.
+fn completed_in_use(service: &Service, level: u32) -> impl Iterator<Item = &Release> {
+    let previous = service.previous_in_use();
+    let is_unproven = level >= since::RELEASE_PROBATIONS
+        && service.running_probation().or_else(|| service.retrial()).is_some();
+    let proven = if is_unproven { service.proven_release() } else { None };
+    let further = proven.filter(|it| previous.is_none_or(|previous| previous.id != it.id));
+    service.last_completed().into_iter().chain(previous).chain(further)
 }
 
 impl Service {
@@ -121,6 +126,7 @@ impl Fleet {
                 .filter_map(summary)
                 .collect(),
             removals: self.assigned_removals(host),
+            kept_data: self.kept_data(),
             trails: self.assigned_trails(record),
             ahead: record
                 .services
@@ -187,6 +193,7 @@ impl Fleet {
                     && new.retreats() == old.retreats()
                     && new.ahead() == old.ahead()
                     && new.secrets == old.secrets
+                    && new.kept_data() == old.kept_data()
                     && new.wanted_releases() == old.wanted_releases()
                     && queued_upload(new) == queued_upload(old)
                     && self.summary(new) == before.summary(old)
@@ -251,7 +258,8 @@ impl Fleet {
             let wanted = service.wanted_releases();
             // Assign no rollback targets to a new host until it has staged the release that it must
             // serve.
-            let earlier = completed_in_use(service).filter(|_| !host_service.staged.is_empty());
+            let earlier =
+                completed_in_use(service, self.level).filter(|_| !host_service.staged.is_empty());
             let releases = queued_upload(service).into_iter().chain(earlier);
             spares.extend(
                 releases
@@ -274,7 +282,7 @@ impl Fleet {
             let wanted = service.wanted_releases();
             let changing =
                 host_service.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
-            let last = completed_in_use(service);
+            let last = completed_in_use(service, self.level);
             let all = wanted
                 .into_iter()
                 .chain(changing)
@@ -311,6 +319,12 @@ impl Fleet {
         // A service that is admitted during a system change stays down until the change ends.
         let is_system_changing =
             !name.is_system() && self.hosts.get(host)?.system_change().is_some();
+        let is_new_release = |id| {
+            service
+                .rollouts()
+                .get(&id)
+                .is_some_and(|it| it.deploys_new_code() || it.changes_secrets())
+        };
         let rejoin_soak = Soak::shortest(host_service).length(service.policy.soak, Duration::ZERO);
         let change =
             host_service.change.as_ref().filter(|_| !host_service.is_held_by_system()).map(
@@ -330,6 +344,7 @@ impl Fleet {
                     together: change.pace.together,
                     compares_ports: change.compares_ports,
                     rejoin_soak: (!change.order.replaces()).then_some(rejoin_soak),
+                    is_known_release: !change.purpose.rollout().is_some_and(is_new_release),
                 },
             );
         let missing = wanted.iter().filter(|release| !host_service.staged.contains(&release.id));
@@ -354,6 +369,7 @@ impl Fleet {
             policy.settle = policy.settle.min(MAX_ROLLBACK_SETTLE);
         }
         Some(ServiceAssignment {
+            data_receipt: host_service.receipt_state(service, self.level),
             signatures: signatures.collect(),
             overlap: (self.level >= since::OVERLAP).then(|| host_service.overlap.clone()),
             falls_back: self.falls_back(host, name),

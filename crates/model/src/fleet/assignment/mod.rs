@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
     fleet::{
-        AssignedJobs, AssignedRemoval, Availability, Operator, Order, Overlap, PhaseKind, Summary,
-        Task, Trail, since,
+        AssignedJobs, AssignedRemoval, Availability, KeptData, Operator, Order, Overlap, PhaseKind,
+        Summary, Task, Trail, since,
     },
     secrets,
     signature::Signature,
@@ -78,6 +78,9 @@ pub struct Assignment {
     /// The removed services that the host is to delete.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<ServiceName, AssignedRemoval>,
+    /// The records that the host saves if it has kept data of these removed services.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept_data: BTreeMap<ServiceName, KeptData>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub jobs: BTreeMap<ServiceName, AssignedJobs>,
     /// The services that the host has reported as out of service, other than for a change.
@@ -146,6 +149,9 @@ pub struct ServiceAssignment {
     /// The cluster's incarnation. Older agents omit this.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub incarnation: Incarnation,
+    /// Present if this host has the service's data, from fleet level 7 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_receipt: Option<super::ReceiptState>,
 }
 
 /// Permission to run a release's migration.
@@ -202,6 +208,31 @@ pub struct ChangeGrant {
     /// The soak of a revert to an old process that never stopped. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejoin_soak: Option<Duration>,
+    /// The change brings neither new code nor new secrets. Older agents omit this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_known_release: bool,
+}
+
+impl ChangeGrant {
+    /// A change that a host makes by itself, and that leaves the service stopped.
+    pub(crate) fn stop(fence: Fence) -> Self {
+        Self {
+            fence,
+            rollout: None,
+            to: None,
+            from: None,
+            fallback: false,
+            park: false,
+            revert: false,
+            phase: PhaseKind::Granted,
+            order: Order::Replace,
+            first_overlap: false,
+            together: false,
+            compares_ports: false,
+            rejoin_soak: None,
+            is_known_release: false,
+        }
+    }
 }
 
 impl ServiceAssignment {

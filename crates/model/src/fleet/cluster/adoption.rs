@@ -90,7 +90,11 @@ impl Fleet {
 
     /// Makes new fences higher than those of another log. Its revisions cannot be compared with
     /// ours, so that takes a strictly higher incarnation.
-    pub(super) fn pass_incarnation(&mut self, other: Incarnation, writer: &mut EventWriter) {
+    pub(in crate::fleet) fn pass_incarnation(
+        &mut self,
+        other: Incarnation,
+        writer: &mut EventWriter,
+    ) {
         if other >= self.incarnation {
             self.incarnation = other.next(self.incarnation.nonce());
             writer.incarnation = self.incarnation;
@@ -142,16 +146,9 @@ impl Fleet {
 impl ServiceContext<'_> {
     pub(super) fn adopt_holdings(&mut self, host: &HostId, holdings: &Holdings) {
         let by = Operator::new(host.as_str(), "adopted after the loss of the cluster's log");
+        let drained_by = holdings.checkpoint.drained_by(&by, self.level);
         let Ok(host_service) = self.host_mut(host) else { return };
-        if host_service.current.is_none() && host_service.change.is_none() {
-            host_service.current.clone_from(&holdings.running);
-            host_service.counted |= holdings.running.is_some();
-            if holdings.is_parked
-                && (holdings.checkpoint.is_drained || !holdings.checkpoint.summary.is_stopped)
-            {
-                host_service.parked = Some(by.clone());
-            }
-        }
+        host_service.adopt(holdings, drained_by);
         let adopted_position =
             self.service.adoption.as_ref().map(|adoption| adoption.checkpoint.position());
         if adopted_position < Some(holdings.checkpoint.position()) {
@@ -267,7 +264,8 @@ impl ServiceContext<'_> {
 
 impl Service {
     /// Whether the adopted hosts run different releases, so that an operator must choose one.
-    pub(in crate::fleet) fn awaits_choice(&self) -> bool {
+    #[must_use]
+    pub fn awaits_choice(&self) -> bool {
         self.adoption.is_some() && self.is_mixed()
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     Fence, HostId, Incarnation, JobName, Policy, Release, ReleaseId, Revision, ServiceName,
     fleet::{
         Assignment, ChannelState, DataHost, Edits, Fleet, Floor, Freeze, JobLinks, Milestone,
-        Service, since,
+        Operator, Service, since,
     },
     host::{Ledger, Phase},
     policy::MigratePer,
@@ -95,6 +95,9 @@ pub struct Checkpoint {
     pub versions: Vec<Arc<Version>>,
     /// An operator has drained this host.
     pub is_drained: bool,
+    /// That drain is for a data transfer. Recorded from fleet level 7 on.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub is_transfer: bool,
     /// The checkpoint was reconstructed from the host's ledger, because an older agent saved no
     /// checkpoint.
     pub is_partial: bool,
@@ -142,15 +145,18 @@ impl Assignment {
         self.summaries.iter().map(|(name, summary)| {
             let versions =
                 self.secrets.get(name).map(|secrets| secrets.versions.clone()).unwrap_or_default();
-            let is_drained =
-                self.services.get(name).is_some_and(|assigned| assigned.parked_by.is_some());
+            let parked_by = self.services.get(name).and_then(|it| it.parked_by.as_ref());
+            let is_transfer = parked_by.is_some_and(|by| {
+                [Operator::DATA_TRANSFER, Operator::LOST_TRANSFER].contains(&by.name.as_str())
+            });
             (
                 name,
                 Checkpoint {
                     revision: self.revision,
                     summary: summary.clone(),
                     versions,
-                    is_drained,
+                    is_drained: parked_by.is_some(),
+                    is_transfer: is_transfer && self.level >= since::LOST_TRANSFERS,
                     is_partial: false,
                 },
             )
@@ -162,6 +168,15 @@ impl Checkpoint {
     /// The fleet level that a cluster needs to adopt all of this checkpoint.
     pub fn level(&self) -> u32 {
         self.summary.safeguards.level.max(since::ADOPTION)
+    }
+
+    /// The author of the saved drain, in a cluster at `level` that `by` recovers.
+    pub(in crate::fleet) fn drained_by(&self, by: &Operator, level: u32) -> Operator {
+        if self.is_transfer && level >= since::LOST_TRANSFERS {
+            Operator::new(Operator::LOST_TRANSFER, "the cluster was recovered meanwhile")
+        } else {
+            by.clone()
+        }
     }
 
     /// The checkpoint's place in the history of all clusters.

@@ -53,7 +53,7 @@ impl HostService {
 
 impl Holdings {
     fn milestone(&self) -> Option<Fence> {
-        self.checkpoint.summary.safeguards.milestone.map(|milestone| milestone.fence)
+        self.checkpoint.summary.milestone()
     }
 }
 
@@ -178,7 +178,8 @@ impl Fleet {
         let context = self.context(name, writer)?;
         let checkpoint = &holdings.checkpoint;
         let accepted = checkpoint.summary.safeguards.milestone.map(Disk::Accepted);
-        if context.host(host)?.disk == accepted || context.service.trail.knows(checkpoint) {
+        if context.host(host)?.disk == accepted || context.service.trail.knows(&checkpoint.summary)
+        {
             return Ok(Reply::Done);
         }
 
@@ -367,7 +368,7 @@ impl ServiceContext<'_> {
                 self.on_running_release(&host, claim.running.as_ref())?;
             }
             if claim.checkpoint.is_drained {
-                self.drain(&host, by)?;
+                self.drain(&host, &claim.checkpoint.drained_by(by, self.level))?;
             }
         }
         self.reset_jobs_after_recovery();

@@ -15,7 +15,7 @@ use crate::{
 
 /// The highest fleet level that this release supports. Increment it in each release that changes
 /// `apply`.
-pub const SUPPORTED_LEVEL: u32 = 6;
+pub const SUPPORTED_LEVEL: u32 = 7;
 /// The level of release 0.3.0.
 pub const LEVEL_3: u32 = 3;
 
@@ -26,6 +26,8 @@ pub const LEVEL_4: u32 = 4;
 pub const LEVEL_5: u32 = 5;
 /// The level of release 0.6.0.
 pub const LEVEL_6: u32 = 6;
+/// The level of release 0.7.0.
+pub const LEVEL_7: u32 = 7;
 
 /// The fleet level is higher than this build supports.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -92,6 +94,9 @@ impl Mutation {
     #[must_use]
     pub fn required_level(&self) -> Option<(&'static str, u32)> {
         match self {
+            Self::Request { by, .. } if by.expected_policy.is_some() => {
+                Some(("conditional changes of a policy", since::POLICY_PRECONDITIONS))
+            }
             Self::Request {
                 request:
                     Request::SetPolicy { policy }
@@ -195,6 +200,11 @@ impl Mutation {
             Self::Choose { .. } | Self::Report { report: Report::Disk(_), .. } => {
                 Some(("comparisons of disks", since::DISK_COMPARISON))
             }
+            Self::Report { report: Report::Hung { .. }, .. } => {
+                Some(("restarts after a hang", since::HEALTH_KEYS))
+            }
+            Self::LogReverted { .. } => Some(("records of reverted logs", since::REVERTED_LOGS)),
+            Self::SetLost { .. } => Some(("records of lost hosts", since::LOST_HOSTS)),
             Self::Outbox(_) => Some(("notifications", since::NOTIFICATIONS)),
             Self::Ban { .. } | Self::LiftBan { .. } => Some(("bans", since::BANS)),
             Self::DrainHost { .. } | Self::ParkHost { .. } => {

@@ -65,6 +65,7 @@ impl Fleet {
         // This cluster continues, so cancel any pending replacement.
         self.replaced_by = None;
         self.prefers_log = false;
+        self.lost_hosts.remove(&from.host);
         // A recovered log compares disks, even if it began with an adoption.
         self.has_adopted &= self.level < since::DISK_COMPARISON;
         let mut writer = EventWriter::new(self.revision, self.incarnation, at);

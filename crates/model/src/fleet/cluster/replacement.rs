@@ -44,6 +44,7 @@ impl Fleet {
             services,
             keyring,
             freeze,
+            lost_hosts,
             hosts: _,
             revision: _,
             incarnation: _,
@@ -65,6 +66,10 @@ impl Fleet {
         self.freeze.merge(freeze, knows_freeze);
         Arc::make_mut(&mut self.keyring).merge(keyring);
         self.revoke_banned_approvals();
+        self.lost_hosts.retain(|host, _| replaced.present().all(|(name, _)| name != host));
+        if self.level >= since::LOST_HOSTS {
+            self.lost_hosts.extend(lost_hosts.clone());
+        }
         if !has_adopted {
             return;
         }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, ServiceName,
-    fleet::{Assignment, Checkpoint, Summary, since},
+    fleet::{Assignment, Checkpoint, KeptData, Summary, since},
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -14,6 +14,9 @@ pub struct Checkpoints {
     /// The last cluster that knew this host's services, if its id is known.
     pub cluster: Option<ClusterId>,
     pub services: BTreeMap<ServiceName, Checkpoint>,
+    /// The removed services whose data is still on this host.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept_data: BTreeMap<ServiceName, KeptData>,
     /// The last fleet level with checkpoints that this host has seen, even if it has no services.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub level: u32,
@@ -32,6 +35,11 @@ impl Checkpoints {
         if assignment.level >= since::ADOPTION {
             self.level = assignment.level;
         }
+        for (name, kept) in &assignment.kept_data {
+            if self.kept_data.get(name).is_none_or(|saved| kept.replaces(saved)) {
+                self.kept_data.insert(name.clone(), kept.clone());
+            }
+        }
 
         // An assignment without services may mean that the cluster has not adopted this host's
         // holdings yet. The exception is a removal by the cluster that they came from.
@@ -42,7 +50,7 @@ impl Checkpoints {
 
         let mut withheld = assignment.ahead.clone();
         for (name, saved) in &self.services {
-            if assignment.trails.get(name).is_some_and(|trail| !trail.knows(saved)) {
+            if assignment.trails.get(name).is_some_and(|trail| !trail.knows(&saved.summary)) {
                 withheld.insert(name.clone());
             }
         }
@@ -58,6 +66,9 @@ impl Checkpoints {
             (is_same_cluster || awaits_comparison) && !assignment.removals.contains_key(name)
         });
         for (name, checkpoint) in assignment.checkpoints() {
+            if self.kept_data.get(name).is_some_and(|kept| kept.ends_with(&checkpoint.summary)) {
+                self.kept_data.remove(name);
+            }
             if self.services.get(name).is_none_or(|saved| checkpoint.replaces(saved)) {
                 self.services.insert(name.clone(), checkpoint);
             }

@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, ServiceName,
     fleet::{
-        Checkpoint, Disk, Event, EventKind, Fleet, Host, RolloutPhase, Summary,
-        context::EventWriter, since,
+        Disk, Event, EventKind, Fleet, Host, RolloutPhase, Summary, context::EventWriter, since,
     },
     time::WallTime,
 };
@@ -36,10 +35,10 @@ pub struct Trail {
 }
 
 impl Trail {
-    /// Whether the checkpoint comes from this log. One without a milestone cannot be compared, and
+    /// Whether the summary comes from this log. One without a milestone cannot be compared, and
     /// counts as known.
-    pub(super) fn knows(&self, checkpoint: &Checkpoint) -> bool {
-        checkpoint.summary.safeguards.milestone.is_none_or(|milestone| {
+    pub(in crate::fleet) fn knows(&self, summary: &Summary) -> bool {
+        summary.safeguards.milestone.is_none_or(|milestone| {
             Some(milestone.fence) <= self.accepted_until || self.milestones.contains(&milestone)
         })
     }
@@ -65,6 +64,7 @@ impl Trail {
     }
 
     pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
+        // An adoption accepts everything up to the last milestone.
         let Self { accepted_until: _, milestones } = self;
         summary.safeguards.milestone = milestones.back().copied();
     }

@@ -50,9 +50,19 @@ pub enum Mutation {
         host: HostId,
         evidence: Evidence,
     },
+    /// Removes a host and keeps it from enrolling again, or allows that.
+    SetLost {
+        host: HostId,
+        is_lost: bool,
+        by: Operator,
+    },
     /// The host's status reports have timed out, so its availability becomes unknown.
     #[serde(rename = "silent")]
     MarkSilent {
+        host: HostId,
+    },
+    /// A member has lost entries that it had acknowledged.
+    LogReverted {
         host: HostId,
     },
     Report {
@@ -152,6 +162,7 @@ impl Mutation {
             | Self::Freeze { by }
             | Self::Thaw { by }
             | Self::Choose { by, .. }
+            | Self::SetLost { by, .. }
             | Self::Depart { evidence: Evidence::Removed(by), .. } => Some(by),
             _ => None,
         }
@@ -169,6 +180,7 @@ impl Mutation {
         | Self::Freeze { by }
         | Self::Thaw { by }
         | Self::Choose { by, .. }
+        | Self::SetLost { by, .. }
         | Self::Depart { evidence: Evidence::Removed(by), .. } = &mut self
         {
             by.caller.get_or_insert_with(|| Box::new(caller()));

@@ -5,7 +5,7 @@ use std::{fmt, net::IpAddr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    HostId,
+    HostId, Policy,
     fleet::{Basis, Rights, Ticket},
     termination::Initiator,
 };
@@ -23,6 +23,9 @@ pub struct Operator {
     /// The request's precondition, if any. Present in the log, but not stored in the state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<Basis>,
+    /// The policy that the service must still have. Present in the log, but not stored in the state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_policy: Option<Box<Policy>>,
     /// The caller's rights over gates. Present in the log, but not stored in the state.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub rights: Rights,
@@ -31,6 +34,9 @@ pub struct Operator {
 impl Operator {
     /// The name under which an agent drains its host for a save or restore, and admits it again.
     pub const DATA_TRANSFER: &str = "a data transfer";
+    /// The name under which such a drain stays after a recovery. Only an operator ends it, because
+    /// the lost log may have moved the data.
+    pub const LOST_TRANSFER: &str = "an interrupted data transfer";
 
     /// An operator with an unverified name.
     #[must_use]
@@ -40,6 +46,7 @@ impl Operator {
             reason: reason.into(),
             caller: None,
             basis: None,
+            expected_policy: None,
             rights: Rights::default(),
         }
     }

@@ -1,11 +1,11 @@
-//! Optimistic concurrency: rejects a request if the service's rollouts have changed since the
-//! caller read them.
+//! Optimistic concurrency: rejects a request if the service's rollouts or policy have changed since
+//! the caller read them.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Revision, RolloutId,
-    fleet::{Refusal, context::ServiceContext, since},
+    Policy, Revision, RolloutId,
+    fleet::{Refusal, Request, context::ServiceContext, since},
 };
 
 /// A request's precondition: the state of the service's rollouts that the caller saw.
@@ -18,6 +18,24 @@ pub struct Basis {
 }
 
 impl ServiceContext<'_> {
+    /// Fails if the policy has changed, unless to the requested one: the call may be a repetition.
+    pub(in crate::fleet) fn check_expected_policy(
+        &self,
+        expected: &Policy,
+        request: &Request,
+    ) -> Result<(), Refusal> {
+        let current = &self.service.policy;
+        if current == expected
+            || matches!(request, Request::SetPolicy { policy } if policy == current)
+        {
+            return Ok(());
+        }
+        Err(Refusal::Outdated {
+            assumed: format!("the policy of {} as it was read", self.name),
+            actual: "changed".into(),
+        })
+    }
+
     /// Fails if a rollout has started or ended since `basis`. Not enforced below level 3, as older
     /// voters ignore it.
     pub(in crate::fleet) fn check_basis(&self, basis: Basis) -> Result<(), Refusal> {

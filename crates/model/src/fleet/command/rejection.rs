@@ -268,6 +268,8 @@ pub enum Rejection {
     NoDataHost { service: ServiceName },
     #[error("{host} has the data of {service}, and may have changed it since the copy was made")]
     DataInUse { service: ServiceName, host: HostId },
+    #[error("{host} was removed as lost")]
+    HostLost { host: HostId },
 }
 
 impl Rejection {

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        Availability, Holdings, JobReport, Overlap, PhaseKind, Refusal, Rejection, RemovalState,
-        Reply, context::ServiceContext,
+        Availability, DataReceipt, Holdings, JobReport, Overlap, PhaseKind, Refusal, Rejection,
+        RemovalState, Reply, context::ServiceContext,
     },
     secrets::StoredSecrets,
     system::SystemReport,
@@ -28,6 +28,12 @@ pub enum Report {
         /// The host's current release, if any.
         release: Option<Release>,
     },
+    /// A new data host has written its receipt (fleet level 7).
+    DataReceived(DataReceipt),
+    /// The data host's disk lacks this receipt (fleet level 7).
+    DataMissing(DataReceipt),
+    /// The host restarts the service under `restart_if_hung` (fleet level 7).
+    Hung { unanswered_for: std::time::Duration },
     /// The change enters another phase. The first transition, from `Granted`, requests permission
     /// to start.
     #[serde(rename = "moved")]
@@ -107,7 +113,10 @@ impl Report {
             Self::Overlap(_) => "on its other port".to_owned(),
             Self::Secrets(_) => "on its secrets".to_owned(),
             Self::Removal { .. } => "on its removal".to_owned(),
-            Self::Disk(_) => "on its disk".to_owned(),
+            Self::Hung { .. } => "on a hang".to_owned(),
+            Self::Disk(_) | Self::DataReceived(_) | Self::DataMissing(_) => {
+                "on its disk".to_owned()
+            }
             Self::Job(_) => "on a job".to_owned(),
             Self::System(_) => "on its system".to_owned(),
             Self::CurrentRelease { .. } => "on what it runs".to_owned(),
@@ -196,6 +205,12 @@ impl ServiceContext<'_> {
             Report::CurrentRelease { release } => {
                 self.on_running_release(host, release.as_ref())?;
             }
+            Report::Hung { unanswered_for } => {
+                let seconds = unanswered_for.as_secs();
+                self.emit(None, Some(host), crate::fleet::EventKind::HangRestart { seconds });
+            }
+            Report::DataReceived(receipt) => self.on_data_received(host, *receipt),
+            Report::DataMissing(receipt) => self.on_data_missing(host, *receipt),
             Report::PhaseChanged { fence, from, to, reason } => {
                 self.on_phase_changed(host, *fence, *from, *to, reason.as_ref())?;
             }

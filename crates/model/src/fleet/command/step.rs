@@ -122,6 +122,7 @@ impl ServiceContext<'_> {
             Step::Elapsed { rollout, timer: Timer::Probation, elapsed_ms } => {
                 self.advance_probation(*rollout, Duration::from_millis(*elapsed_ms))
             }
+            Step::Elapsed { rollout, timer: Timer::Retrial, .. } => self.pass_retrial(*rollout),
             Step::Elapsed { timer: Timer::Contract, elapsed_ms, .. } => {
                 self.checkpoint_contract_timer(Duration::from_millis(*elapsed_ms))
             }

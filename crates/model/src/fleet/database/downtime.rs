@@ -234,7 +234,8 @@ impl ServiceContext<'_> {
         self.for_partners(|partner| {
             if let Some(rollout) = partner.rollout_to(&release.id)
                 && rollout.downtime.requested
-                && (rollout.downtime.forced || partner.service.stops_to_migrate(partner.name))
+                && (rollout.downtime.forced
+                    || partner.view().stops_to_migrate((partner.name, partner.service), &[]))
             {
                 partner.record_downtime(rollout.id, irreversible);
             }

@@ -124,7 +124,15 @@ impl DatabaseState {
 impl ServiceContext<'_> {
     /// Refuses to start a possibly broken release while the migration may still be running.
     pub(in crate::fleet) fn check_settled(&self, release: &Release) -> Result<(), Rejection> {
-        if self.service.active().is_some() || !self.service.may_be_broken(release) {
+        // A rollout that has stopped its hosts guards its own migration, but not a lost log's.
+        let unsettled = self.view().unsettled_task().map(|(_, target, _)| target.clone());
+        let is_guarded = self.service.active().is_some_and(|active| {
+            let is_own = active.target.as_ref().map(|it| &it.id) == unsettled.as_ref();
+            self.level < since::UNSETTLED_ROLLBACKS
+                || unsettled.is_none()
+                || (is_own && active.downtime.stopped)
+        });
+        if is_guarded || !self.service.may_be_broken(release) {
             return Ok(());
         }
 

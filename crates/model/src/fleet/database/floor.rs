@@ -2,7 +2,7 @@
 
 use super::{Database, Floor, Obstacle};
 use crate::{
-    HostId, Incarnation, Release, ServiceName,
+    HostId, Incarnation, Release, RolloutId, ServiceName,
     fleet::{
         Availability, EventKind, HostService, MigrationState, Outcome, Refusal, Service,
         context::ServiceContext,
@@ -44,6 +44,7 @@ impl ServiceContext<'_> {
         &self,
         release: &Release,
         stopping: &[ServiceName],
+        replaced: &[RolloutId],
     ) -> Result<(), Refusal> {
         let view = self.view();
         let tolerates = release.tolerates();
@@ -56,9 +57,9 @@ impl ServiceContext<'_> {
                     .as_ref()
                     .is_some_and(|current| current.generation() < tolerates)
         };
-        let mut running = view
-            .database_services()
-            .filter(|(name, it)| !stopping.contains(name) && !it.stops_to_migrate(name));
+        let mut running = view.database_services().filter(|(name, it)| {
+            !stopping.contains(name) && !view.stops_to_migrate((name, it), replaced)
+        });
         match running.try_for_each(|entry| view.check_hosts(entry, is_old)) {
             Err(Obstacle::OldRelease { host, service, release: running }) => {
                 Err(Refusal::NotTolerated { tolerates, host, service, running })

@@ -8,6 +8,7 @@ mod downtime;
 mod fitness;
 mod floor;
 mod history;
+mod kept;
 pub(super) mod migration;
 mod obstacles;
 mod recovery;

@@ -65,7 +65,7 @@ pub enum Obstacle {
     DiskAhead { service: ServiceName, host: HostId },
     #[error("bin/contract would rule out a rollback, and {service} has not passed its probation")]
     Probation { service: ServiceName, has_failed: bool },
-    #[error("the data is on {host}, which {}", if *is_gone { "has left the service or was reinstalled" } else { "is unreachable" })]
+    #[error("the data is on {host}, which {}", if *is_gone { "has left the service, or was reinstalled or restored" } else { "is unreachable" })]
     DataHostLost { host: HostId, is_gone: bool },
 }
 
@@ -307,7 +307,7 @@ impl<'a> View<'a> {
         // `--downtime` still applies.
         let is_forced =
             self.level >= since::YIELDING_PUSHES && stopping.is_some_and(|it| it.downtime.forced);
-        if has_downtime && (service.stops_to_migrate(name) || is_forced) {
+        if has_downtime && (self.stops_to_migrate(entry, &[]) || is_forced) {
             self.check_hosts(entry, |_, _| true)?;
         }
         self.check_service(entry, release.tolerates())

@@ -120,11 +120,13 @@ impl DatabaseState {
             lock,
             contract,
             ahead,
+            // Without it, a stop ends only when an operator says so.
             is_restored: _,
             unsettled,
             broken,
             since,
         } = self;
+        // Backups are ordered by revisions of this log. `status` names their loss.
         let Database { partners, floor, contracted, last_backup: _, history: _ } = shared;
         let undone = migrations
             .iter()

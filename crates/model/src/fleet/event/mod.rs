@@ -51,6 +51,10 @@ pub enum EventKind {
     RolloutEnded {
         outcome: Outcome,
     },
+    /// The service answered no probe for this long.
+    HangRestart {
+        seconds: u64,
+    },
     /// The probation of a completed push has begun or ended.
     Probation {
         state: ProbationState,
@@ -217,6 +221,7 @@ impl EventKind {
             Self::RolloutBegan { .. } => "rollout_began",
             Self::RolloutPhaseChanged { .. } => "rollout_moved",
             Self::RolloutEnded { .. } => "rollout_ended",
+            Self::HangRestart { .. } => "hang_restart",
             Self::Probation { .. } => "probation",
             Self::Paused { .. } => "paused",
             Self::Resumed { .. } => "resumed",

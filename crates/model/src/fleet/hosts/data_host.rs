@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fence, HostId, Release, ServiceName,
+    Fence, HostId, Release, RolloutId, ServiceName,
     definition::DataMode,
     fleet::{
-        Availability, EventKind, Fleet, Host, Operator, PartState, Purpose, Refusal, Rejection,
-        Reply, Service,
+        Availability, Checkpoint, EventKind, Fleet, Host, Operator, PartState, Purpose, Refusal,
+        Rejection, Reply, Service, View,
         context::{EventWriter, ServiceContext},
         since,
     },
@@ -20,10 +20,24 @@ use crate::{
 /// The host that has a service's data. Of two records, the later one is greater.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DataHost {
-    since: Fence,
+    pub(super) since: Fence,
     host: HostId,
     /// The id of the host's state directory. A reinstalled host has the name, but not the data.
-    state: String,
+    /// Empty if no disk has it.
+    pub(super) state: String,
+}
+
+impl DataHost {
+    /// Whether this move is later than what a host has `saved`, and to a disk other than its own.
+    /// `states` are the ids that its state directory has had.
+    #[must_use]
+    pub fn has_left(&self, saved: &Checkpoint, states: &[String]) -> bool {
+        let is_later = match &saved.summary.safeguards.data_host {
+            Some(known) => self > known,
+            None => self.since > saved.position(),
+        };
+        is_later && !states.contains(&self.state)
+    }
 }
 
 impl Host {
@@ -39,15 +53,40 @@ impl Service {
     pub fn data_host(&self) -> Option<&HostId> {
         self.data_host.as_ref().map(|record| &record.host)
     }
+}
 
-    /// Whether the service stops for a migration, which would be a second process on its data.
-    pub(in crate::fleet) fn stops_to_migrate(&self, name: &ServiceName) -> bool {
-        let mut releases = self.open_targets().chain(self.last_completed());
-        self.policy.downtime || releases.any(|release| release.is_exclusive(name))
+impl View<'_> {
+    /// Whether the service stops for a migration, which would be a second process on its data. The
+    /// rollouts in `replaced` are about to end.
+    pub(in crate::fleet) fn stops_to_migrate(
+        &self,
+        (name, service): (&ServiceName, &Service),
+        replaced: &[RolloutId],
+    ) -> bool {
+        let is_exclusive = |release: &Release| release.is_exclusive(name);
+        if service.policy.downtime || service.last_completed().is_some_and(is_exclusive) {
+            return true;
+        }
+        if self.level < since::RUNNING_EXCLUSIVES {
+            return service.open_targets().any(is_exclusive);
+        }
+
+        let open = service.active().into_iter().chain(service.next());
+        let targets = open.filter(|it| !replaced.contains(&it.id)).flat_map(|it| &it.target);
+        // A host can run a release whose rollout was replaced before it completed.
+        let running = self.members(name).filter(|(_, it)| !it.stands_by).flat_map(|(_, it)| {
+            it.current.iter().chain(it.change.iter().flat_map(|change| &change.to))
+        });
+        targets.chain(running).any(is_exclusive)
     }
 }
 
 impl Fleet {
+    #[must_use]
+    pub fn data_hosts(&self) -> BTreeMap<&ServiceName, &DataHost> {
+        self.services.iter().filter_map(|(name, it)| Some((name, it.data_host.as_ref()?))).collect()
+    }
+
     /// Runs after each log entry, because many of them add hosts or end rollouts.
     pub(in crate::fleet) fn review_data_hosts(&mut self, writer: &mut EventWriter) {
         let services = self.services.iter().filter(|(_, service)| service.data_host.is_some());
@@ -208,5 +247,29 @@ impl ServiceContext<'_> {
             return Err(Rejection::DataInUse { service, host: host.clone() }.into());
         }
         Ok(self.view().check_no_jobs((self.name, self.service), |_| true)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Incarnation, Revision};
+
+    fn moved(revision: u64, state: &str) -> DataHost {
+        let since = Fence { incarnation: Incarnation::default(), revision: Revision(revision) };
+        DataHost { since, host: "h1".parse().unwrap(), state: state.into() }
+    }
+
+    #[test]
+    fn only_a_later_move_to_another_disk_counts() {
+        let mut saved = Checkpoint { revision: Revision(30), ..Checkpoint::default() };
+        let own = ["own".to_owned()];
+        assert!(moved(40, "other").has_left(&saved, &own));
+        assert!(!moved(20, "other").has_left(&saved, &own), "all hosts run it since");
+
+        saved.summary.safeguards.data_host = Some(moved(10, "own"));
+        assert!(moved(20, "other").has_left(&saved, &own), "a restored voter reuses revisions");
+        assert!(!moved(5, "other").has_left(&saved, &own));
+        assert!(!moved(40, "own").has_left(&saved, &own));
     }
 }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Incarnation, Release, ServiceName,
     fleet::{
-        Declaration, EventKind, Evidence, Fleet, Holdings, Host, HostService, PhaseKind, Refusal,
-        Reply, context::EventWriter, since,
+        Declaration, EventKind, Evidence, Fleet, Holdings, Host, HostService, KeptData, PhaseKind,
+        Refusal, Reply, context::EventWriter, since,
     },
 };
 
@@ -50,6 +50,9 @@ pub struct Enrolment {
     /// fleet level 5.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holdings: BTreeMap<ServiceName, Holdings>,
+    /// The removed services whose data is still on the host. Ignored below fleet level 7.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept_data: BTreeMap<ServiceName, KeptData>,
 }
 
 impl Enrolment {
@@ -100,6 +103,9 @@ impl Fleet {
         {
             return Err(Refusal::Terminated { host: host.clone() });
         }
+        self.check_not_lost(enrolment)?;
+        self.lost_hosts.remove(host);
+
         // A departed host that enrols again starts with a fresh record.
         if self
             .hosts
@@ -185,6 +191,9 @@ impl Fleet {
         for name in undeclared {
             self.context(&name, writer)?
                 .remove_host(host, "the host no longer declares the service");
+        }
+        if self.level >= since::KEPT_DATA {
+            self.adopt_kept_data(host, &enrolment.kept_data, writer);
         }
         if self.level == 0 {
             self.level = 1;

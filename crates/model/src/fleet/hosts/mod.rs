@@ -3,10 +3,13 @@
 
 mod availability;
 pub(super) mod data_host;
+pub(super) mod data_receipt;
 mod departure;
 pub(super) mod enrolment;
 mod exclusion;
+mod lost;
 mod maintenance;
+mod survival;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -131,6 +134,8 @@ pub struct HostService {
     /// P27: the service has a data host, and this is not it.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub stands_by: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_receipt: Option<data_receipt::DataReceipt>,
 }
 
 impl HostService {
@@ -167,6 +172,7 @@ impl HostService {
             secrets: StoredSecrets::default(),
             disk: None,
             stands_by: false,
+            data_receipt: None,
         }
     }
 

@@ -39,6 +39,7 @@ impl Service {
 impl Jobs {
     /// Runs are too frequent to save.
     pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
+        // Schedules restart from the current time, and hosts report their running jobs.
         let Self { records: _, unreported_hosts: _, links } = self;
         summary.safeguards.job_links.clone_from(links);
     }

@@ -1,15 +1,17 @@
 //! Whether a service is running, stopped or removed.
 
+pub(super) mod kept_data;
 pub(super) mod removal;
 mod stop;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     ApplicationName, HostId,
     fleet::{
         Operator, Outcome, Removal, Service, Summary,
         service::{Merge, stored_as},
+        since,
     },
 };
 
@@ -28,6 +30,8 @@ pub(in crate::fleet) struct Presence {
     removals: BTreeMap<HostId, Removal>,
     /// The application that had the service when it was removed. Set until the next rollout.
     former_owner: Option<ApplicationName>,
+    /// The newest record of kept data that a host has brought from another log.
+    kept: Option<Arc<Summary>>,
 }
 
 stored_as!(Presence {
@@ -35,7 +39,8 @@ stored_as!(Presence {
     is_removed: is_removed,
     data_owner: data_owner,
     removals: removals,
-    former_owner: former_owner
+    former_owner: former_owner,
+    kept: kept
 });
 
 impl Service {
@@ -72,6 +77,11 @@ impl Service {
 }
 
 impl Presence {
+    /// The adopted record of kept data, if it is older than `summary`.
+    pub(in crate::fleet) fn kept_before(&self, summary: &Summary) -> Option<&Summary> {
+        self.kept.as_deref().filter(|kept| kept.milestone() < summary.milestone())
+    }
+
     pub(in crate::fleet) fn forget_former_owner(&mut self) {
         self.former_owner = None;
     }
@@ -81,7 +91,9 @@ impl Presence {
     }
 
     pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
-        let Self { stopped, is_removed: _, data_owner: _, removals: _, former_owner: _ } = self;
+        // Hosts save a removal as `KeptData`. A pending deletion must not outlive its log.
+        let Self { stopped, is_removed: _, data_owner: _, removals: _, former_owner: _, kept: _ } =
+            self;
         summary.is_stopped = stopped.is_some();
     }
 
@@ -91,7 +103,12 @@ impl Presence {
         before: Option<&Summary>,
         by: &Operator,
     ) {
-        let Self { stopped, is_removed: _, data_owner: _, removals: _, former_owner: _ } = self;
+        let Self { stopped, is_removed: _, data_owner: _, removals: _, former_owner, kept: _ } =
+            self;
+        // An outdated host may have reported the service as removed.
+        if summary.safeguards.level >= since::KEPT_DATA && !summary.completed.is_empty() {
+            *former_owner = None;
+        }
         if summary.is_stopped && before.is_none_or(|before| !before.is_stopped) {
             *stopped = Some(by.clone());
         }
@@ -105,7 +122,8 @@ impl Presence {
 
     /// `is_deployed` says whether the log has a deployment, which then undoes a removal.
     pub(in crate::fleet) fn merge(&mut self, adopted: &Self, merge: Merge, is_deployed: bool) {
-        let Self { stopped, is_removed, data_owner, removals, former_owner } = self;
+        // Hosts offer their records of kept data to the restored log too.
+        let Self { stopped, is_removed, data_owner, removals, former_owner, kept: _ } = self;
         removals
             .extend(adopted.removals.clone().into_iter().filter(|(_, removal)| removal.is_done()));
         if adopted.data_owner.is_some() {
@@ -121,7 +139,7 @@ impl Presence {
     }
 
     pub(in crate::fleet) fn remove(&mut self, owner: Option<ApplicationName>, by: &Operator) {
-        let Self { stopped, is_removed, data_owner, removals: _, former_owner: _ } = self;
+        let Self { stopped, is_removed, data_owner, removals: _, former_owner: _, kept: _ } = self;
         *stopped = Some(by.clone());
         *is_removed = true;
         *data_owner = owner;

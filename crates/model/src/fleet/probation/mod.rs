@@ -1,6 +1,8 @@
 //! P26: watches a push for a while after it has completed (fleet level 6).
 //!
-//! A joint push has one probation, and each of its rollouts stores the same state.
+//! A joint push has one probation, and each of its rollouts stores the same state. A release
+//! that has failed its probation, or was replaced during it, is *unproven*. While it is deployed, it
+//! has a *retrial*, which can only pass.
 
 mod rollback;
 
@@ -12,8 +14,8 @@ pub use self::rollback::RollbackObstacle;
 use crate::{
     Release, Revision, RolloutId, ServiceName,
     fleet::{
-        Contract, EventKind, Fleet, Obstacle, Outcome, Refusal, Rollout, RolloutKind, Service,
-        View, context::ServiceContext, since,
+        Contract, EventKind, Fleet, Obstacle, Outcome, PartState, Refusal, Rollout, RolloutKind,
+        Service, View, context::ServiceContext, since,
     },
     host::Symptom,
 };
@@ -26,6 +28,8 @@ pub struct Probation {
     watched: Duration,
     /// When a plain `rollback` joined the fleet's own. The next one goes further back.
     acknowledged: Option<Revision>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    has_passed_retrial: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -34,8 +38,10 @@ pub enum ProbationState {
     #[default]
     Running,
     Passed,
-    /// Ended by a later rollout, policy, removal or recovery.
+    /// Ended by a policy, removal or recovery; below fleet level 7, also by any later rollout.
     Interrupted,
+    /// Another release has completed.
+    Replaced,
     /// The release has failed, and the fleet has begun the rollback `by`.
     RolledBack {
         failure: LateFailure,
@@ -71,8 +77,13 @@ impl Probation {
         self.state == ProbationState::Running
     }
 
+    /// Whether the release has failed, and has not served for a whole probation since.
     pub fn has_failed(&self) -> bool {
-        self.failure().is_some()
+        self.failure().is_some() && !self.has_passed_retrial
+    }
+
+    pub fn is_unproven(&self) -> bool {
+        self.has_failed() || (self.state == ProbationState::Replaced && !self.has_passed_retrial)
     }
 
     pub fn failure(&self) -> Option<&LateFailure> {
@@ -80,7 +91,10 @@ impl Probation {
             ProbationState::RolledBack { failure, .. } | ProbationState::Failed { failure, .. } => {
                 Some(failure)
             }
-            ProbationState::Running | ProbationState::Passed | ProbationState::Interrupted => None,
+            ProbationState::Running
+            | ProbationState::Passed
+            | ProbationState::Interrupted
+            | ProbationState::Replaced => None,
         }
     }
 
@@ -115,13 +129,26 @@ impl Service {
             return Some((last, probation));
         }
 
-        let push = requested.next()?;
-        let probation = push.probation.as_ref()?;
-        (probation.rollback() == Some(last.id)).then_some((push, probation))
+        self.probations().find(|(_, probation)| probation.rollback() == Some(last.id))
+    }
+
+    /// The pushes that have a probation, newest first.
+    fn probations(&self) -> impl Iterator<Item = (&Rollout, &Probation)> {
+        self.rollouts().values().rev().filter_map(|it| Some((it.as_ref(), it.probation.as_ref()?)))
     }
 
     pub fn running_probation(&self) -> Option<(&Rollout, &Probation)> {
-        self.last_probation().filter(|(_, probation)| probation.is_running())
+        self.probations().next().filter(|(_, probation)| probation.is_running())
+    }
+
+    /// The push of the current release, if that is unproven.
+    pub fn retrial(&self) -> Option<(&Rollout, &Probation)> {
+        self.probation_of(self.last_completed()?).filter(|(_, it)| it.is_unproven())
+    }
+
+    fn probation_of(&self, release: &Release) -> Option<(&Rollout, &Probation)> {
+        let push = self.last_push_of(release)?;
+        Some((push, push.probation.as_ref()?))
     }
 
     /// The newest completed push that brought this release.
@@ -134,12 +161,50 @@ impl Service {
     }
 
     pub fn has_failed_probation(&self, release: &Release) -> bool {
-        let probation = self.last_push_of(release).and_then(|push| push.probation.as_ref());
-        probation.is_some_and(Probation::has_failed)
+        self.probation_of(release).is_some_and(|(_, it)| it.has_failed())
+    }
+
+    /// The first release that repeated rollbacks would reach, and that is not unproven.
+    pub fn proven_release(&self) -> Option<&Release> {
+        let is_proven =
+            |it: &&Release| self.probation_of(it).is_none_or(|(_, it)| !it.is_unproven());
+        self.rollback_candidates().find(is_proven)
     }
 }
 
 impl Fleet {
+    /// The probation that operators should see: a running one, or a failed one that still matters.
+    pub fn current_probation<'a>(
+        &self,
+        service: &'a Service,
+    ) -> Option<(&'a Rollout, &'a Probation)> {
+        let retrial = service.retrial().filter(|_| self.level >= since::RELEASE_PROBATIONS);
+        let mut ended = service.last_probation().into_iter().chain(retrial);
+        service.running_probation().or_else(|| ended.find(|(_, it)| it.has_failed()))
+    }
+
+    /// Whether another rollout is changing hosts, or has taken all of them off the push's release.
+    pub fn pauses_probation(&self, push: &Rollout) -> bool {
+        let release = push.target.as_ref().map(|target| &target.id);
+        let mut open = push.services().iter().filter_map(|name| self.services.get(name)?.active());
+        open.any(|rollout| {
+            let mut hosts = self.hosts_declaring(&rollout.service);
+            rollout.parts.values().any(|part| part.state == PartState::Changing)
+                || hosts.all(|(_, it)| it.current_id() != release)
+        })
+    }
+
+    /// A service whose `stop` pauses the push's probation, because its release is not serving.
+    pub fn stopped_on_probation<'a>(&self, push: &'a Rollout) -> Option<&'a ServiceName> {
+        if self.level < since::RELEASE_PROBATIONS {
+            return None;
+        }
+        push.services().iter().find(|name| {
+            let service = self.services.get(*name);
+            service.is_some_and(|it| it.stopped().is_some() && !it.policy.probation.is_zero())
+        })
+    }
+
     pub fn probation_length(&self, push: &Rollout) -> Duration {
         self.view(&push.service, &self.services[&push.service]).probation_length(push)
     }
@@ -156,8 +221,8 @@ impl View<'_> {
     /// an operator if a failed release has stayed.
     pub(in crate::fleet) fn check_probations(&self, contract: &Contract) -> Result<(), Obstacle> {
         for (name, service) in self.database_services() {
-            let has_failed =
-                service.last_completed().is_some_and(|it| service.has_failed_probation(it));
+            let probation = service.last_completed().and_then(|it| service.probation_of(it));
+            let has_failed = probation.is_some_and(|(_, it)| it.failure().is_some());
             if service.running_probation().is_some() || (has_failed && !contract.requested) {
                 return Err(Obstacle::Probation { service: name.clone(), has_failed });
             }
@@ -178,6 +243,14 @@ impl ServiceContext<'_> {
             return;
         }
 
+        if self.level >= since::RELEASE_PROBATIONS {
+            // A service may be on probation with the same release, from a push without the others.
+            for name in push.services().to_vec() {
+                let _ = self.switch_to(&name, |it| it.end_probation(&ProbationState::Replaced));
+            }
+            return self.set_probation_state(id, &ProbationState::Running);
+        }
+
         let has_later_rollout = view
             .push_members(push)
             .any(|member| view.service_of(member).rollouts().keys().next_back() != Some(&id));
@@ -187,9 +260,36 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn interrupt_probation(&mut self) {
-        if let Some((push, _)) = self.service.running_probation() {
-            self.set_probation_state(push.id, &ProbationState::Interrupted);
+        self.end_probation(&ProbationState::Interrupted);
+    }
+
+    /// Call this before `release` is recorded as completed.
+    pub(in crate::fleet) fn replace_probation(&mut self, release: &Release) {
+        if !self.is_last_completed(&release.id) {
+            self.end_probation(&ProbationState::Replaced);
         }
+    }
+
+    fn end_probation(&mut self, state: &ProbationState) {
+        if let Some((push, _)) = self.service.running_probation() {
+            self.set_probation_state(push.id, state);
+        }
+    }
+
+    pub(in crate::fleet) fn pass_retrial(&mut self, id: RolloutId) -> Result<(), Refusal> {
+        if self.level < since::RELEASE_PROBATIONS
+            || self.service.retrial().is_none_or(|(push, _)| push.id != id)
+        {
+            return Err(Refusal::NoRollout);
+        }
+        // Another service of the push may have left the release.
+        if let Some(Rollout { probation: Some(probation), .. }) = self.service.rollouts.get_mut(id)
+        {
+            probation.has_passed_retrial = true;
+        }
+        self.touch();
+        self.emit(Some(id), None, EventKind::Probation { state: ProbationState::Passed });
+        Ok(())
     }
 
     /// Commits the leader's timer, and ends the probation if its time is over.
@@ -250,6 +350,7 @@ impl fmt::Display for ProbationState {
             Self::Interrupted => f.write_str(
                 "probation ended early, by a later rollout, policy, removal or recovery",
             ),
+            Self::Replaced => f.write_str("probation ended early: another release has completed"),
             Self::RolledBack { failure, by } => {
                 write!(f, "probation failed: {failure}. The fleet began the rollback {by}")
             }

@@ -6,8 +6,8 @@ use super::{LateFailure, ProbationState};
 use crate::{
     Release, RolloutId, ServiceName,
     fleet::{
-        Basis, Fleet, Operator, Outcome, Refusal, Reply, Request, Revert, Rollout, Service, View,
-        context::ServiceContext,
+        Basis, Fleet, Obstacle, Operator, Outcome, Refusal, Rejection, Reply, Request, Revert,
+        RevertAction, Rollout, Service, View, context::ServiceContext, since,
     },
     policy::OnFailure,
 };
@@ -20,7 +20,9 @@ pub enum RollbackObstacle {
     Policy,
     #[error("a migration with downtime may have broken the earlier release")]
     Downtime,
-    #[error("secrets have changed with this release, and a rollback keeps the new values")]
+    #[error(
+        "secrets have changed since the release to go back to, and a rollback keeps the new values"
+    )]
     Secrets,
     #[error("the earlier release has failed its probation too")]
     FailedTarget,
@@ -38,6 +40,14 @@ impl Service {
     /// Whether the fleet has begun this rollback after a failed probation.
     pub fn is_probation_rollback(&self, id: RolloutId) -> bool {
         self.rollouts().values().flat_map(|it| &it.probation).any(|it| it.rollback() == Some(id))
+    }
+
+    /// Whether the secrets have changed since the push of any release on the way back to `target`.
+    fn has_new_secrets_after(&self, target: &Release) -> bool {
+        let skipped = self.rollback_candidates().take_while(|it| it.id != target.id);
+        let pushes =
+            self.last_completed().into_iter().chain(skipped).filter_map(|it| self.last_push_of(it));
+        pushes.flat_map(|push| &push.target).any(|it| it.secrets != self.secrets.current())
     }
 
     /// The fleet's own rollback, until a plain `rollback` has joined it. Scripts run
@@ -61,17 +71,12 @@ impl Service {
 }
 
 impl Fleet {
-    /// The services that a rollback of this completed push takes back.
+    /// The first service and the request that take this completed push back.
     ///
     /// # Errors
     /// That rollback is impossible, or needs an operator's judgement.
-    pub fn services_to_roll_back(
-        &self,
-        push: &Rollout,
-    ) -> Result<Vec<ServiceName>, RollbackObstacle> {
-        let view = self.view(&push.service, &self.services[&push.service]);
-        let (first, request) = view.safe_rollback(push, &push.service)?;
-        Ok([first].into_iter().chain(request.also).collect())
+    pub fn safe_rollback(&self, push: &Rollout) -> Result<(ServiceName, Revert), RollbackObstacle> {
+        self.view(&push.service, &self.services[&push.service]).safe_rollback(push, &push.service)
     }
 }
 
@@ -88,11 +93,17 @@ impl View<'_> {
                 && service.rollouts().get(&push.id).is_some_and(|it| it.deploys_new_code())
         };
         let all = push.services().iter().filter_map(|name| self.find_service(name));
-        let mut services = all.filter(|(name, service)| *name == failing || was_updated(service));
-        let (name, service) = services.next().ok_or(Refusal::NothingBefore)?;
+        let mut services: Vec<_> =
+            all.filter(|(name, service)| *name == failing || was_updated(service)).collect();
+        let mut to = None;
+        if self.level >= since::RELEASE_PROBATIONS {
+            to = Some(choose_target(&mut services, failing)?);
+        }
+        let &(name, service) = services.first().ok_or(Refusal::NothingBefore)?;
         let request = Revert {
-            also: services.map(|(name, _)| name.clone()).collect(),
+            also: services[1..].iter().map(|(name, _)| (*name).clone()).collect(),
             from: push.target.as_ref().map(|target| target.id.clone()),
+            to: to.map(|release| release.id.clone()),
             ..Revert::default()
         };
 
@@ -105,11 +116,32 @@ impl View<'_> {
             if plan.input.service.has_failed_probation(target) {
                 return Err(RollbackObstacle::FailedTarget);
             }
-            if !plan.input.service.secrets_changed_since(target).is_empty() {
+            if !plan.input.service.secrets_changed_since(target).is_empty()
+                || (to.is_some() && plan.input.service.has_new_secrets_after(target))
+            {
                 return Err(RollbackObstacle::Secrets);
+            }
+            // It would be a push, which repeats the target's migration.
+            if matches!(plan.action, RevertAction::Deploy(_)) {
+                let obstacle = Obstacle::Restored { release: target.id.clone() };
+                return Err(Refusal::from(obstacle).into());
             }
         }
         Ok((name.clone(), request))
+    }
+
+    /// Whether a failure of `release` could not be rolled back past the current release, which would
+    /// be unproven after the push.
+    pub(in crate::fleet) fn cannot_skip_current(&self, release: &Release) -> bool {
+        let service = self.service;
+        service.running_probation().or_else(|| service.retrial()).is_some()
+            && service.proven_release().is_some_and(|target| {
+                self.has_had_downtime_since(service, target)
+                    || service.has_new_secrets_after(target)
+                    || !service.secrets_changed_since(target).is_empty()
+                    || service.check_floor(target).is_err()
+                    || (service.will_migrate(release) && release.tolerates() > target.generation())
+            })
     }
 
     /// Whether a migration with downtime and without `[schema]` has run on the service's database
@@ -129,6 +161,37 @@ impl View<'_> {
                 && rollout.target.as_ref().is_none_or(|target| target.id != release.id)
         })
     }
+}
+
+/// The failing service's proven release or, if it has none, its previous one. Drops the services
+/// that a skipped release has added.
+fn choose_target<'a>(
+    services: &mut Vec<(&'a ServiceName, &'a Service)>,
+    failing: &ServiceName,
+) -> Result<&'a Release, Refusal> {
+    let &(_, service) =
+        services.iter().find(|(name, _)| *name == failing).ok_or(Refusal::NothingBefore)?;
+    let previous = service.default_target()?;
+    let target = service.proven_release().unwrap_or(previous);
+    if target != previous {
+        services.retain(|(_, it)| it.proven_release().is_some() || it.is_behind(target));
+    }
+
+    // No service may go further back than it would alone.
+    let destinations = services.iter().map(|(name, service)| {
+        let is_destination =
+            |it: &&Release| it.id == target.id || Some(*it) == service.proven_release();
+        (*name, service.rollback_candidates().find(is_destination).map(|it| it.id.as_str()))
+    });
+    if destinations.clone().any(|(name, to)| name != failing && to != Some(target.id.as_str())) {
+        let (services, plans) = destinations
+            .map(|(name, to)| {
+                (name.clone(), format!("{name} would go to {}", to.unwrap_or("no release")))
+            })
+            .unzip();
+        return Err(Rejection::RollbacksDiffer { services, plans }.into());
+    }
+    Ok(target)
 }
 
 impl ServiceContext<'_> {

@@ -69,9 +69,14 @@ impl Service {
         {
             return self.last_completed();
         }
-        let mut earlier =
+        self.rollback_candidates().next()
+    }
+
+    /// The targets of successive plain rollbacks.
+    pub(in crate::fleet) fn rollback_candidates(&self) -> impl Iterator<Item = &Release> {
+        let earlier =
             self.lineage().into_iter().rev().skip(1).filter(|release| !self.is_ahead(release));
-        earlier.find(|release| {
+        earlier.filter(|release| {
             !self.is_rejected(&release.id) && !self.quarantine().contains_key(&release.id)
         })
     }

@@ -140,10 +140,14 @@ impl Releases {
         let Self {
             completed,
             quarantine,
+            // The saved rollback target already skips rejected releases.
             retreats: _,
+            // Hosts keep what they have verified. `status` names the loss.
             signatures: _,
+            // Saved below, together with the commits that only rollouts have.
             git_revs: _,
             channels,
+            // It marks a place in the history, which is not saved.
             owned_since: _,
             folder_lists,
         } = self;
@@ -173,7 +177,7 @@ impl Releases {
     ) {
         let Self {
             completed: _,
-            quarantine,
+            quarantine: _,
             retreats: _,
             signatures: _,
             git_revs,
@@ -187,8 +191,16 @@ impl Releases {
         // back.
         channels.clone_from(&summary.channels);
         channels.values_mut().for_each(|channel| channel.at = revision);
+        self.adopt_quarantines(summary, before);
+    }
 
-        // Apply only what has changed since `before`, so that an operator's decisions stay.
+    /// Applies only what has changed since `before`, so that an operator's decisions stay.
+    pub(in crate::fleet) fn adopt_quarantines(
+        &mut self,
+        summary: &Summary,
+        before: Option<&Summary>,
+    ) {
+        let quarantine = &mut self.quarantine;
         let saved = &summary.safeguards.quarantine;
         let was_saved = |release: &ReleaseId| {
             before.is_some_and(|before| before.safeguards.quarantine.contains_key(release))

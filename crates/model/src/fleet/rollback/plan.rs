@@ -468,7 +468,7 @@ impl<'a> RevertInput<'a> {
 
 impl Service {
     /// Like [`Self::rollback_target`], but explains why there is none.
-    fn default_target(&self) -> Result<&Release, Refusal> {
+    pub(in crate::fleet) fn default_target(&self) -> Result<&Release, Refusal> {
         self.rollback_target().ok_or_else(|| {
             let mut ids = self.lineage().into_iter().rev().map(|release| release.id.clone());
             let current = ids.next();

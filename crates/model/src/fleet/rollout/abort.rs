@@ -45,6 +45,7 @@ impl ServiceContext<'_> {
             return Ok(());
         };
         self.check_floor(before)?;
+        self.check_settled(before)?;
         if self.service.is_migration_undone(before) {
             return Err(Rejection::MigrationUndone {
                 release: before.id.clone(),

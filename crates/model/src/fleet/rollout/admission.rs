@@ -317,7 +317,7 @@ impl View<'_> {
 
     /// Whether this rollout has halted, has a stuck host, or cannot change a host because of its
     /// target. Lack of capacity does not count, because a fix would have to wait too.
-    fn is_stalled(&self, member: &Rollout) -> bool {
+    pub(crate) fn is_stalled(&self, member: &Rollout) -> bool {
         let (service, Some(target)) = (self.service_of(member), &member.target) else {
             return false;
         };

@@ -17,7 +17,7 @@ use crate::{
 
 impl Rollout {
     /// Whether all hosts have finished, and at least one runs the release.
-    fn is_rolled_out(&self) -> bool {
+    pub(super) fn is_rolled_out(&self) -> bool {
         self.is_proven()
             && !self
                 .parts
@@ -36,10 +36,7 @@ impl<'a> View<'a> {
     }
 
     /// The rollout itself, and the other rollouts of its joint push.
-    pub(in crate::fleet) fn push_members(
-        &self,
-        rollout: &'a Rollout,
-    ) -> impl Iterator<Item = &'a Rollout> {
+    pub(crate) fn push_members(&self, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
         self.joint_members(rollout)
             .filter(|other| other.service != rollout.service)
             .chain([rollout])

@@ -27,7 +27,9 @@ impl ServiceContext<'_> {
         phase: RolloutPhase,
     ) -> RolloutId {
         let id = self.new_rollout_id();
-        self.interrupt_probation();
+        if self.level < since::RELEASE_PROBATIONS {
+            self.interrupt_probation();
+        }
         self.service.adoption = None;
         self.service.presence.forget_former_owner();
         self.choose_data_host(target.as_ref());
@@ -72,8 +74,9 @@ impl ServiceContext<'_> {
 
     fn prune_rollouts(&mut self) {
         while self.service.rollouts().len() > ROLLOUTS_KEPT {
-            let ended =
-                self.service.rollouts().values().find(|rollout| rollout.outcome().is_some());
+            let watched = self.service.running_probation().map(|(push, _)| push.id);
+            let mut history = self.service.rollouts().values();
+            let ended = history.find(|it| it.outcome().is_some() && Some(it.id) != watched);
             let Some(oldest) = ended.map(|rollout| rollout.id) else { return };
             let pruned = self
                 .service
@@ -166,6 +169,7 @@ impl ServiceContext<'_> {
         }
 
         self.view().check_completes(rollout)?;
+        self.view().check_no_straggler(rollout)?;
         self.check_gates(id, Advance::Done)?;
         self.for_joint(id, |context| {
             // The completion clears the database's own record of an earlier downtime.
@@ -239,6 +243,7 @@ impl ServiceContext<'_> {
         self.service.rollouts.mixed = false;
         self.service.database.clear_broken();
         if matches!(kind, RolloutKind::Push | RolloutKind::Rollback | RolloutKind::Restart) {
+            self.replace_probation(&target);
             self.schedule_contract(id, &target);
             self.revoke_outdated(&target);
             let secrets = target.secrets;

@@ -16,6 +16,8 @@ mod queue;
 mod restart;
 mod staging;
 pub(super) mod state;
+mod stragglers;
+mod survival;
 pub(super) mod warning;
 mod waves;
 
@@ -158,15 +160,18 @@ impl Rollout {
         self.parts.values().all(|part| part.state == PartState::Dropped)
     }
 
+    fn is_past_canary(&self) -> bool {
+        self.is_proven() && (self.waves > 1 || (self.waves == 1 && self.wave_soaked))
+    }
+
     /// P7: whether a new host may join the rollout. It may once the canary wave has soaked, or if
     /// all original hosts have been dropped, because an acknowledged push must not be lost
     /// (P11).
     #[must_use]
     pub fn accepts_joiners(&self) -> bool {
-        let soaked = self.is_proven() && (self.waves > 1 || (self.waves == 1 && self.wave_soaked));
         match self.phase {
             RolloutPhase::Rolling if self.kind == RolloutKind::Push => {
-                soaked || self.has_no_hosts()
+                self.is_past_canary() || self.has_no_hosts()
             }
             // Otherwise the new host would get the release that is being rolled back.
             RolloutPhase::Rolling if self.is_protected() && !self.is_undo() => true,
@@ -369,4 +374,6 @@ pub enum Timer {
     Contract,
     /// `probation`, from the completion of the rollout.
     Probation,
+    /// `probation`, from the last failure of an unproven release. Only its end is committed.
+    Retrial,
 }

@@ -106,12 +106,16 @@ impl ServiceContext<'_> {
                 state: "excluded, drained or changing".into(),
             });
         }
-        let rollout = self.rollout_mut(id)?;
-        let absent = rollout.parts.get(host).is_none_or(|part| part.state == PartState::Dropped);
-        if !rollout.accepts_joiners() || !absent {
+        let view = self.view();
+        let rollout = self.rollout(id)?;
+        let is_accepted =
+            view.accepts_joiners(rollout) || view.rejoins(rollout, host, host_service);
+        if !is_accepted || rollout.has_host(host) {
             return Err(Rejection::CannotAdopt.into());
         }
-        rollout.parts.insert(host.clone(), Part { wave: None, state: PartState::Pending });
+
+        let part = Part { wave: None, state: PartState::Pending };
+        self.rollout_mut(id)?.parts.insert(host.clone(), part);
         self.resume_downtime(id);
         self.touch();
         Ok(())

@@ -178,7 +178,6 @@ impl ServiceContext<'_> {
 
     fn accept(&mut self, push: &Push<'_>, names: &[ServiceName]) -> Result<RolloutId, Refusal> {
         let release = push.release;
-        let downtime = self.check_migration_plan(push, names)?;
         let claim = if names.len() == 1 { Claim::Push } else { Claim::JointPush };
 
         // Check admission for all services first, because replacing one rollout of a joint push
@@ -186,8 +185,15 @@ impl ServiceContext<'_> {
         let displaced = names
             .iter()
             .map(|name| self.switch_to(name, |context| context.displaced_by(claim, release))?);
-        let displaced: Vec<Option<RolloutId>> = displaced.collect::<Result<_, _>>()?;
-        let displaced = self.keep_pushes_whole(names, &displaced);
+        let displaced: Result<Vec<Option<RolloutId>>, Refusal> = displaced.collect();
+        let displaced = displaced.map(|displaced| self.keep_pushes_whole(names, &displaced));
+
+        let view = self.view();
+        let queued = names.iter().filter_map(|name| view.find_service(name)?.1.next_id());
+        let replaced: Vec<_> =
+            displaced.iter().flatten().flatten().copied().chain(queued).collect();
+        let downtime = self.check_migration_plan(push, names, &replaced)?;
+        let displaced = displaced?;
 
         let id = self.begin_push(push, names, downtime, displaced[0])?;
         for (name, displaced) in names.iter().zip(displaced).skip(1) {
@@ -201,6 +207,7 @@ impl ServiceContext<'_> {
         &self,
         push: &Push<'_>,
         names: &[ServiceName],
+        replaced: &[RolloutId],
     ) -> Result<Downtime, Refusal> {
         let view = self.view();
         let release = push.release;
@@ -211,7 +218,7 @@ impl ServiceContext<'_> {
         // that partner serves.
         let by_policy = view
             .database_services()
-            .any(|(name, it)| it.stops_to_migrate(name) && !it.is_removed());
+            .any(|(name, it)| view.stops_to_migrate((name, it), replaced) && !it.is_removed());
         let is_exclusive = names.iter().any(|name| release.is_exclusive(name));
         let downtime = Downtime {
             requested: forced || ((by_policy || is_exclusive) && will_migrate),
@@ -221,7 +228,7 @@ impl ServiceContext<'_> {
 
         self.check_no_contract_skipped(release)?;
         if will_migrate || !release.migrates {
-            self.check_tolerated(release, if downtime.requested { names } else { &[] })?;
+            self.check_tolerated(release, if downtime.requested { names } else { &[] }, replaced)?;
         }
         Ok(downtime)
     }
@@ -248,7 +255,8 @@ impl ServiceContext<'_> {
         }
 
         let id = self.enqueue(stored, RolloutKind::Push, push.by);
-        let warnings = self.push_warnings(push.release, names);
+        let mut warnings = self.push_warnings(push.release, names);
+        warnings.extend(self.rollback_warning(push.release, downtime.requested));
         let rollout = self.rollout_mut(id)?;
         rollout.warnings = warnings;
         rollout.provenance = provenance;

@@ -82,12 +82,11 @@ impl Rollouts {
     }
 
     pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
+        // `mixed` follows from what the hosts run.
         let Self { history, active, next, mixed: _ } = self;
-        let [active, next] = [active, next].map(|id| history.get(id.as_ref()?));
-        let open = active.into_iter().chain(next);
-        summary.targets = open.filter_map(|rollout| rollout.target.clone()).collect();
-        summary.is_stalled =
-            active.is_some_and(|active| active.paused.is_some() || active.is_halted());
+        for rollout in active.iter().chain(next).filter_map(|id| history.get(id)) {
+            rollout.checkpoint(summary, Some(rollout.id) == *active);
+        }
     }
 
     /// The history is lost, and `mixed` follows from what the hosts run.

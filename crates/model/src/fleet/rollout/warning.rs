@@ -91,6 +91,26 @@ pub enum Warning {
         "the migration of {release} may still be running, and this push does not wait for it. Check it, and record the result: `deployinator migration resolve {release} succeeded|failed|retry --service {service} --reason WHY`"
     )]
     UnsettledMigration { service: ServiceName, release: ReleaseId },
+    #[error(
+        "{service} stops for the migration, so a release that then fails is not rolled back, and the service stays down. If earlier releases work on the migrated data, allow the rollback: add a table [schema] with generation = 1 and tolerates = 0 to deployinator.toml"
+    )]
+    NoRollbackAfterDowntime { service: ServiceName },
+    #[error(
+        "if this release fails after its migration, {service} is not rolled back. If the current release works on the migrated data, allow the rollback: set tolerates = {generation} in [schema]"
+    )]
+    NoRollbackBelowFloor { service: ServiceName, generation: u32 },
+    #[error(
+        "if this release fails its probation, {service} is not rolled back, because its secrets change too. To allow that rollback, apply secrets before a push, without --stage"
+    )]
+    NoRollbackWithSecrets { service: ServiceName },
+    #[error(
+        "if this release fails its probation, {service} is not rolled back: the current release has not passed its own, and secrets or the schema have changed since the one before. To allow that rollback, wait before a push: `deployinator watch {service} --until stable`"
+    )]
+    NoRollbackPastCurrent { service: ServiceName },
+    #[error(
+        "{service} is on probation. With new secrets, a failure is reported, but not rolled back"
+    )]
+    SecretsOnProbation { service: ServiceName },
 }
 
 fn service_flags(services: &[ServiceName]) -> String {
@@ -216,6 +236,38 @@ impl ServiceContext<'_> {
         if is_warned && self.view().backup_service().is_none() {
             self.update_history(|history| history.expects_backups = false);
         }
+    }
+
+    /// Warns if a failure of the pushed release would leave it deployed.
+    pub(super) fn rollback_warning(
+        &self,
+        release: &Release,
+        has_downtime: bool,
+    ) -> Option<Warning> {
+        let current = self.service.last_completed();
+        if self.level < since::ROLLBACK_WARNINGS || current.is_some_and(|it| it.id == release.id) {
+            return None;
+        }
+
+        let service = self.name.clone();
+        let migrates = self.service.will_migrate(release);
+        // A first release has no way back, but its manifest decides about the next one's.
+        if migrates && has_downtime && release.generation() == 0 {
+            return Some(Warning::NoRollbackAfterDowntime { service });
+        }
+        let generation = current?.generation();
+        if migrates && release.tolerates() > generation {
+            return Some(Warning::NoRollbackBelowFloor { service, generation });
+        }
+        if self.service.policy.probation.is_zero() {
+            return None;
+        }
+        if !self.service.secrets.staged().is_empty() && self.service.is_unapproved(release) {
+            return Some(Warning::NoRollbackWithSecrets { service });
+        }
+        self.view()
+            .cannot_skip_current(release)
+            .then_some(Warning::NoRollbackPastCurrent { service })
     }
 
     /// The warnings for this service's part of a push to the services `pushed`.

@@ -156,7 +156,7 @@ impl Secrets {
     }
 
     /// P23: fails unless the host has all secrets that the release runs with.
-    pub(crate) fn check(
+    pub fn check(
         &self,
         host: &HostId,
         host_service: &HostService,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     Fence, HostId, Release,
-    fleet::{Edits, Secrets, Summary, context::ServiceContext, service::Merge},
+    fleet::{Edits, Secrets, Summary, context::ServiceContext, service::Merge, since},
     secrets::BatchId,
 };
 
@@ -13,11 +13,14 @@ impl Secrets {
     pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
         let Self {
             current,
+            // The checkpoint has the versions beside the summary.
             versions: _,
             latest: _,
             staged,
+            // Only the values on a host prove its grant.
             granted: _,
             all_hosts: _,
+            // A new cluster detects this from the releases that hosts run.
             lost_version: _,
             revoked,
         } = self;
@@ -162,6 +165,9 @@ impl ServiceContext<'_> {
         secrets.staged.clone_from(&adopted.staged);
         secrets.lost_version = adopted.lost_version;
         self.adopt_secrets(adopted.current);
+        if self.level >= since::STRAGGLERS {
+            return self.update_rollouts(|_| true);
+        }
         for rollout in [self.service.active_id(), self.service.next_id()].into_iter().flatten() {
             self.update_secrets(rollout);
         }

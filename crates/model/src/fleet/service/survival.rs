@@ -23,6 +23,7 @@ pub(in crate::fleet) struct Merge {
 impl Service {
     pub(in crate::fleet) fn summary(&self, incarnation: Incarnation) -> Summary {
         let Self {
+            // A revision means nothing in another log.
             changed: _,
             policy,
             rollouts,
@@ -33,7 +34,9 @@ impl Service {
             presence,
             overlaps,
             data_host,
+            // The parts below already have what was adopted.
             adoption: _,
+            // A new cluster takes its level from the hosts.
             allowed_level: _,
             trail,
         } = self;
@@ -80,7 +83,7 @@ impl Service {
             policy.clone_from(&summary.policy);
         }
         rollouts.adopt();
-        releases.adopt(summary, before, revision);
+        releases.adopt(summary, before.or(presence.kept_before(summary)), revision);
         database.adopt(summary);
         jobs.adopt(summary, before);
         secrets.adopt(summary, before);

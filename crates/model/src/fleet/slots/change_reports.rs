@@ -300,6 +300,15 @@ impl ServiceContext<'_> {
         );
         if let Some(rollout) = purpose.rollout().filter(|_| failure.cause == Cause::Release) {
             self.unquarantine_rollback_target(rollout, host)?;
+            // Both releases have failed here, so a second copy was not the cause. A later attempt
+            // would replace a release that has recovered.
+            if self.level >= since::RELEASE_PROBATIONS
+                && self.service.is_probation_rollback(rollout)
+                && self.service.active_id() == Some(rollout)
+                && self.part(rollout, host) == Some(PartState::Changing)
+            {
+                self.count_failure(rollout, host, failure);
+            }
         }
         // A rollback continues without the host. Any other rollout is left as it is: a failure of
         // its release has already been counted, and a failed revert is not that release's

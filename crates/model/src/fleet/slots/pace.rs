@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    HostId, RolloutId,
+    HostId, Release, RolloutId,
     fleet::{
         Availability, Failure, HostService, Order, PhaseKind, Refusal, Rollout, View,
         context::ServiceContext, since,
@@ -107,8 +107,8 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Shortens the soak of the revert after a second copy has failed to start. The old process has
-    /// served throughout, so soaking it again would only delay the second attempt.
+    /// Shortens the soak of the revert after either attempt of the fallback has failed to start. The
+    /// old release has served throughout, or until seconds ago.
     pub(super) fn shorten_revert(
         &mut self,
         host: &HostId,
@@ -116,10 +116,23 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let host_service = self.host(host)?;
         let soak = Soak::shortest(host_service);
+        let is_probed = |release: &Release| {
+            host_service.declaration.probe.is_some()
+                || release.service(self.name).is_some_and(|it| it.keys.contains_key("probe"))
+        };
+        let is_second_attempt = self.level >= since::QUICK_REVERTS
+            && soak == Soak::Skipped
+            && self.service.active().is_some_and(|it| {
+                it.deploys_new_code() && self.view().has_fallen_back(host_service, Some(it))
+            })
+            && host_service.current.as_ref().is_some_and(is_probed);
         if self.view().may_fall_back(host_service)
             && failure.phase <= PhaseKind::Probing
-            && let Some(change) =
-                self.host_mut(host)?.change.as_mut().filter(|it| it.order == Order::Trial)
+            && let Some(change) = self
+                .host_mut(host)?
+                .change
+                .as_mut()
+                .filter(|it| it.order == Order::Trial || is_second_attempt)
         {
             change.pace.soak = soak;
         }

@@ -38,6 +38,7 @@ impl Overlaps {
     }
 
     pub(in crate::fleet) fn checkpoint(&self) {
+        // The next rollout tests the overlap again.
         let Self { ports: _, stops_first: _ } = self;
     }
 

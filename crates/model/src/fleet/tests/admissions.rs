@@ -194,8 +194,8 @@ fn host_admitted_without_a_release_gets_another_turn() {
     );
 }
 
-/// `h1` was drained while it ran `a`, and was then admitted. Before it reports its restart, `b`
-/// completes on `h2`.
+/// `h1` was drained while it ran `a`, and was then admitted. Before it reports its restart, it falls
+/// silent, and `b` completes on `h2`.
 fn admitted_and_overtaken() -> Fixture {
     let mut fixture = Fixture::at_newest_level(2);
     fixture.submit(Request::SetPolicy { policy: policy(2) });
@@ -204,6 +204,7 @@ fn admitted_and_overtaken() -> Fixture {
     fixture.submit(Request::Exclude { host: h(1) });
     fixture.push_and_stage("b");
     fixture.submit(Request::Include { host: h(1) });
+    fixture.apply(Mutation::MarkSilent { host: h(1) });
     fixture.finish_rollout();
     fixture
 }
@@ -219,4 +220,19 @@ fn restarted_host_keeps_the_withdrawn_release() {
     let mut fixture = admitted_and_overtaken();
     fixture.report_phases(1, &[PhaseKind::Starting]);
     assert_eq!(fixture.host_service(1).change.as_ref().unwrap().to, Some(release("a")));
+}
+
+#[test]
+fn straggler_prevents_completion_from_level_7() {
+    for (level, completes) in [(since::STRAGGLERS - 1, true), (since::STRAGGLERS, false)] {
+        let mut fixture = Fixture::at_newest_level(2);
+        fixture.fleet.level = level;
+        let rollout = fixture.push_and_stage("b");
+        fixture.submit(Request::Drain { host: h(2) });
+        fixture.submit(Request::Admit { host: h(2) });
+        fixture.start_wave(&[1]);
+        fixture.grant(1).unwrap();
+        fixture.finish_change(1);
+        assert_eq!(fixture.step(Step::Complete { rollout }).is_ok(), completes, "level {level}");
+    }
 }

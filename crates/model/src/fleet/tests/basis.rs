@@ -44,3 +44,23 @@ fn basis_is_valid_until_the_rollout_ends() {
     fixture.submit(Request::Abort { leave: true });
     assert_refused(&fixture.submit_with_basis(basis, Request::Rollback), "outdated");
 }
+
+#[test]
+fn policy_is_set_only_over_the_expected_one() {
+    let mut fixture = Fixture::at_newest_level(2);
+    let original = fixture.service().policy.clone();
+    let set = |failure_tolerance| Mutation::Request {
+        service: web(),
+        by: Operator { expected_policy: Some(original.clone().into()), ..by("tuning") },
+        request: Request::SetPolicy { policy: Policy { failure_tolerance, ..original.clone() } },
+    };
+
+    assert_eq!(fixture.apply(set(1)), Reply::Done);
+    assert_eq!(fixture.apply(set(1)), Reply::Done, "a repetition succeeds");
+    assert_refused(&fixture.apply(set(2)), "outdated");
+    assert_eq!(fixture.service().policy.failure_tolerance, 1);
+    assert!(!serde_json::to_string(&fixture.fleet).unwrap().contains("expected_policy"));
+
+    fixture.fleet.level = since::POLICY_PRECONDITIONS - 1;
+    assert!(fixture.fleet.check_readable(&set(1)).is_err());
+}

@@ -156,6 +156,14 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
         to: h(2),
         stopped_under: [(web(), fence)].into(),
     }));
+    mutations.push(Mutation::LogReverted { host: h(1) });
+    mutations.push(Mutation::SetLost { host: h(1), is_lost: true, by: by("because") });
+    let receipt = crate::fleet::DataReceipt { since: fence, written: crate::Timestamp(9) };
+    for report in [Report::DataReceived(receipt), Report::DataMissing(receipt)] {
+        mutations.push(Mutation::Report { host: h(1), service: web(), report });
+    }
+    let report = Report::Hung { unanswered_for: std::time::Duration::from_secs(60) };
+    mutations.push(Mutation::Report { host: h(1), service: web(), report });
     mutations
 }
 

@@ -244,6 +244,7 @@ fn assignment_is_the_hosts_own_view() {
         together: false,
         compares_ports: false,
         rejoin_soak: None,
+        is_known_release: false,
     };
     assert_eq!(view.change, Some(change));
     assert_eq!(view.keep, [id("a"), id("m1")].into());

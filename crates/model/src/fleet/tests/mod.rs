@@ -18,6 +18,7 @@ mod hosts;
 mod jobs;
 mod joiners;
 mod keyring;
+mod lost_hosts;
 mod maintenance;
 mod migration;
 mod operators;
@@ -117,6 +118,7 @@ pub(super) fn enrolment(host: u32, state: &str) -> Enrolment {
         migrated: Default::default(),
         migrated_before: Default::default(),
         holdings: Default::default(),
+        kept_data: Default::default(),
         system: None,
     }
 }

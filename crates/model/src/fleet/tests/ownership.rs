@@ -113,3 +113,105 @@ fn name_needs_level_5() {
     let text = refusal.to_string();
     assert!(text.contains("the key \"name\"") && text.contains("delete the key"), "{text}");
 }
+
+/// A new cluster, to which h1 brings the record that it has saved from `old`.
+fn after_lost_log(old: &Fixture, is_declared: bool, level: u32) -> Fixture {
+    let mut saved = Checkpoints::default();
+    saved.receive(&"c1".parse().unwrap(), &mut old.fleet.assignment(&h(1)));
+    let mut enrolment = Enrolment { kept_data: saved.kept_data, ..enrolment(1, "state-1") };
+    enrolment.declares.retain(|_, _| is_declared);
+
+    let mut new = Fixture::undeployed(0);
+    new.apply(Mutation::RaiseLevel { level });
+    assert_eq!(new.apply(Mutation::Enrol(enrolment)), Reply::Done);
+    new
+}
+
+#[test]
+fn kept_data_stays_protected_through_lost_logs() {
+    let mut old = Fixture::at_newest_level(1);
+    old.deploy("m1");
+    deploy(&mut old, &app_release("b", "shop"), None);
+    old.submit(Request::Quarantine { release: id("a") });
+    removal::remove_leaving_data(&mut old);
+    old.fleet.services.get_mut(&web()).unwrap().edit(|web| web.database.floor.generation = 2);
+    assert_eq!(after_lost_log(&old, true, LEVEL_6).service().data_owner(), None);
+
+    for is_declared in [false, true] {
+        let first = after_lost_log(&old, is_declared, LEVEL_7);
+        let mut new = after_lost_log(&first, is_declared, LEVEL_7);
+        assert_eq!(new.service().is_removed(), !is_declared);
+
+        new.enrol(2);
+        assert!(is_wrong_application(&push(&mut new, app_release("c", "wiki"), None)));
+        assert_eq!(new.service().database().floor.generation, 2);
+        assert!(new.service().quarantine().contains_key(&id("a")));
+        assert!(!new.service().will_migrate(&release("m1")));
+    }
+}
+
+#[test]
+fn deleting_adopted_data_frees_the_name() {
+    let mut old = shop();
+    removal::remove_leaving_data(&mut old);
+    let mut new = after_lost_log(&old, false, LEVEL_7);
+    new.submit(Request::Remove(RemovalRequest { deletes_data: true, ..Default::default() }));
+    let state = RemovalState::Done { kept: Vec::new() };
+    new.report(1, Report::Removal { id: new.fleet.revision, state });
+
+    new.enrol(1);
+    deploy(&mut new, &app_release("c", "wiki"), None);
+}
+
+/// Lets `host` enrol without the service, after it has saved the assignments of these clusters.
+fn bring_record(new: &mut Fixture, host: u32, clusters: &[&Fixture]) {
+    let mut saved = Checkpoints::default();
+    for old in clusters {
+        saved.receive(&"c1".parse().unwrap(), &mut old.fleet.assignment(&h(1)));
+    }
+    let base = enrolment(host, &format!("state-{host}"));
+    let enrolment = Enrolment { kept_data: saved.kept_data, declares: BTreeMap::new(), ..base };
+    assert_eq!(new.apply(Mutation::Enrol(enrolment)), Reply::Done);
+}
+
+/// The same service after a first and after a second removal, with a migration in between.
+fn removed_twice() -> (Fixture, Fixture) {
+    let mut first = shop();
+    first.submit(Request::Quarantine { release: id("d") });
+    removal::remove_leaving_data(&mut first);
+
+    let mut second = first.clone();
+    second.enrol(1);
+    second.submit(Request::ReleaseQuarantine { release: id("d") });
+    second.deploy("m1");
+    removal::remove_leaving_data(&mut second);
+    second.fleet.services.get_mut(&web()).unwrap().edit(|web| web.database.floor.generation = 2);
+    (first, second)
+}
+
+#[test]
+fn newest_record_of_kept_data_wins_in_any_order() {
+    let (first, second) = removed_twice();
+    for order in [[&first, &second], [&second, &first]] {
+        let mut new = Fixture::undeployed(0);
+        new.apply(Mutation::RaiseLevel { level: LEVEL_7 });
+        (1..).zip(order).for_each(|(host, old)| bring_record(&mut new, host, &[old]));
+
+        assert_eq!(new.service().database().floor.generation, 2);
+        assert!(new.service().quarantine().is_empty());
+        assert_eq!(new.service().removals().len(), 2);
+    }
+}
+
+#[test]
+fn older_backup_gets_the_safeguards_of_kept_data() {
+    let (first, second) = removed_twice();
+    for mut backup in [shop(), first] {
+        rebuild::rebuild_cluster(&mut backup);
+        let restored = backup.clone();
+        bring_record(&mut backup, 1, &[&second, &restored]);
+
+        assert_eq!(backup.service().database().floor.generation, 2);
+        assert!(!backup.service().will_migrate(&release("m1")));
+    }
+}

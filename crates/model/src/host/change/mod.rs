@@ -1,6 +1,7 @@
 //! A change of release: its phases and steps, their outcomes and deadlines, and the rollback.
 
 mod deadlines;
+mod old_copy;
 mod phase;
 mod prestart_checks;
 mod registration;

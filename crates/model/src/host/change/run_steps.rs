@@ -242,6 +242,9 @@ impl Host {
     /// Resets the per-step state and schedules the step's calls.
     pub(crate) fn enter_step(&mut self, now: Timestamp) {
         self.begin_wait(now);
+        if self.step() == Some(Step::Starting) {
+            self.end_grace_period();
+        }
         let Some(change) = &self.ledger.change else { return };
         let stuck = matches!(change.phase, Phase::Stuck { .. });
         match change.phase.step() {
@@ -323,7 +326,8 @@ impl Host {
             Ok(observed) => {
                 self.record_observation(observed, now);
                 self.calls.action.succeeded();
-                self.wait.acted_at = Some(now);
+                // Outside a change, it would mean that the next process has joined the balancer.
+                self.wait.acted_at = self.ledger.change.is_some().then_some(now);
             }
             Err(denied) => self.on_denied("stop", denied, now),
         }

@@ -58,6 +58,15 @@ impl Host {
         self.assigned.as_ref()?.1.change.as_ref().filter(|grant| grant.fence == change.fence)
     }
 
+    /// Whether new code or new secrets are being put in service here.
+    pub(crate) fn starts_new_release(&self) -> bool {
+        self.ledger.change.as_ref().is_some_and(|change| {
+            change.phase.is_updating()
+                && change.from != change.goal
+                && self.grant_of(change).is_none_or(|grant| !grant.is_known_release)
+        })
+    }
+
     /// The outcome of the current step, or `None` while it is in progress.
     pub(crate) fn step_outcome(&self, now: Timestamp) -> Option<Outcome> {
         let change = self.ledger.change.as_ref()?;
@@ -281,9 +290,8 @@ impl Host {
     /// stalled, because a stall can break a connection and so cause the exit.
     fn exited(&self, change: &Change, exit: Exit, now: Timestamp) -> Outcome {
         let stalls = &self.wait.stalls;
-        let limit = self.policy().deadlines.healthy;
         let reason = format!("{}{}", self.describe_process_exit(exit), stalls.suffix());
-        self.failed(change, stalls.attribute(exit.cause(), limit, now), reason)
+        self.failed(change, self.cause_of_exit(exit, now), reason)
     }
 
     /// Reports an infrastructure failure once `call` has been failing for the length of the health

@@ -5,7 +5,7 @@
 
 use crate::{
     Fence, Timestamp,
-    fleet::{Availability, ChangeGrant, Order, PhaseKind, Report},
+    fleet::{Availability, ChangeGrant, Report},
     host::{Host, Phase, change::Outcome},
 };
 
@@ -107,19 +107,11 @@ impl Host {
     fn suspend(&mut self, fence: Fence, now: Timestamp) {
         let Some(release) = self.ledger.serving.clone() else { return };
         let grant = ChangeGrant {
-            fence,
-            rollout: None,
             to: Some(release.clone()),
             from: Some(release),
             fallback: true,
             park: true,
-            revert: false,
-            phase: PhaseKind::Granted,
-            order: Order::Replace,
-            first_overlap: false,
-            together: false,
-            compares_ports: false,
-            rejoin_soak: None,
+            ..ChangeGrant::stop(fence)
         };
         self.begin(grant, true, now);
     }

@@ -130,10 +130,15 @@ impl Host {
     /// Handles the event if it is the response to a monitor's call, and returns whether it was.
     pub(crate) fn handle_monitor_response(&mut self, event: &Event, now: Timestamp) -> bool {
         let seed = self.setup.seed;
-        self.monitors.values_mut().any(|monitor| match event {
+        let batches = self.batches().filter(|_| self.starts_new_release());
+        let updated: Instances = batches.into_iter().flat_map(|it| it.changed()).collect();
+        self.monitors.iter_mut().any(|(number, monitor)| match event {
             Event::Probed { ticket, result } if monitor.probe.answered(*ticket) => {
                 match result {
                     Ok(()) => monitor.probe_failures = None,
+                    Err(ProbeError::ServerError(_)) if !updated.contains(number) => {
+                        monitor.probe_failures = None;
+                    }
                     Err(ProbeError::NotRun(why)) => {
                         monitor.probe.failed(why.clone(), now, KEEPER_BACKOFF, seed);
                     }
@@ -234,7 +239,11 @@ impl Host {
             };
             let reason =
                 format!("instance {number} failed after its update: {reason}{}", stalls.suffix());
-            Some(change.failed(stalls.attribute(cause, limit, now), reason))
+            let cause = match liveness {
+                Liveness::Exited(exit) => self.cause_of_exit(exit, now),
+                _ => stalls.attribute(cause, limit, now),
+            };
+            Some(change.failed(cause, reason))
         })
     }
 

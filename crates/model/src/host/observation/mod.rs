@@ -16,6 +16,6 @@ pub(super) use self::{
     polling::{
         Denial, MIN_POLL_INTERVAL, Observations, Wait, describe_exit, describe_target_health,
     },
-    stall_detection::StallState,
+    stall_detection::{StallState, Survivors},
     timeouts::Timeouts,
 };

@@ -61,6 +61,8 @@ pub(crate) struct Wait {
     /// The start time of the first of the current process's consecutive probes that got no answer.
     pub(crate) unanswered_since: Option<Timestamp>,
     pub(crate) timeouts: Timeouts,
+    /// When a process ended itself under `restart_on_success`, until a successor passes a probe.
+    pub(crate) renewed_at: Option<Timestamp>,
     /// The last probe ended with [`ProbeError::Rejected`].
     pub(crate) is_probe_rejected: bool,
     /// When the old process of a first overlap ended.
@@ -91,6 +93,7 @@ pub(crate) struct Denial {
 const FAST_POLL_LATENCY: Duration = Duration::from_millis(1);
 /// Minimum interval for all other probes and balancer queries.
 pub(crate) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(3);
+const RENEWAL_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval is at least this multiple of the last poll's latency, to limit the load on a slow
 /// balancer or service.
@@ -222,8 +225,22 @@ impl Host {
         };
         let ready = |observation: Option<&Observation>| self.in_batch(observation).all(is_ready);
         if ids(Some(front)) != ids(self.front()) {
-            // The process has changed, so earlier probe results no longer apply.
+            let is_planned =
+                self.in_batch(self.front()).zip(self.in_batch(Some(front))).all(|(old, new)| {
+                    let restarts = |process| process_id(process).map(|(_, restarts)| restarts);
+                    old.started() == new.started() && restarts(old) == restarts(new)
+                });
+            if is_planned && self.wait.probe_passes > 0 {
+                self.wait.renewed_at = Some(now);
+            } else if !is_planned {
+                self.wait.renewed_at = None;
+            }
+
+            // The process has changed, so earlier probe results no longer apply. Planned exits must
+            // not hide a service that never answers.
+            let unanswered_since = self.wait.unanswered_since.filter(|_| is_planned);
             self.wait.forget_probes();
+            self.wait.unanswered_since = unanswered_since;
             self.latest.probe = None;
             // A probe in flight also refers to the previous process.
             if self.calls.probe.is_in_flight() {
@@ -335,15 +352,25 @@ impl Host {
         }
 
         self.calls.probe.succeeded();
+        let result = match result {
+            Err(ProbeError::ServerError(_)) if !self.starts_new_release() => Ok(()),
+            result => result,
+        };
         self.wait.probed_at = Some(self.wait.probe_sent_at);
-        self.wait.timeouts.record(&result, now);
-        self.wait.is_probe_rejected = matches!(result, Err(ProbeError::Rejected(_)));
         if matches!(result, Err(ProbeError::TimedOut(_) | ProbeError::Unreachable(_))) {
             self.wait.unanswered_since.get_or_insert(self.wait.probe_sent_at);
         } else {
             self.wait.unanswered_since = None;
         }
 
+        let start_limit = self.policy().deadlines.healthy;
+        self.wait.renewed_at.take_if(|at| result.is_ok() || now.since(*at) >= start_limit);
+        if self.wait.renewed_at.is_some() {
+            return self.calls.probe.schedule(now + RENEWAL_PROBE_INTERVAL);
+        }
+
+        self.wait.timeouts.record(&result, now);
+        self.wait.is_probe_rejected = matches!(result, Err(ProbeError::Rejected(_)));
         let result = result.map_err(|error| error.reason().to_owned());
         self.latest.probe = Some((now, result.clone()));
         match result {

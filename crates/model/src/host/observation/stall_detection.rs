@@ -3,17 +3,18 @@
 //!
 //! Guarantees: stalled time does not count towards deadlines. The service may have stalled too, so
 //! earlier results are discarded, the probe and join deadlines restart, and the service gets a
-//! grace period to recover (P6). A host that stalls repeatedly is *unstable*: its deadlines are no
-//! longer extended, so every wait ends (P10), and its failures count as infrastructure failures.
+//! grace period to recover (P6). The exit of a process that starts later is not excused. A host that
+//! stalls repeatedly is *unstable*: its deadlines are no longer extended, so every wait ends (P10),
+//! and its failures count as infrastructure failures.
 //!
 //! Out of scope: distinguishing a stalled agent from a stalled host.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    Timestamp,
+    Fence, Timestamp,
     fleet::Cause,
-    host::{Host, Stalls, Step, format_duration},
+    host::{Exit, Host, Process, Stalls, Step, format_duration},
 };
 
 /// An agent that misses a deadline by more than this counts as stalled.
@@ -51,6 +52,21 @@ impl Stalls {
             1 => format!("; the host was frozen for {length} meanwhile"),
             times => format!("; the host was frozen {times} times meanwhile, for {length} in all"),
         }
+    }
+}
+
+/// The last known process of each instance at the most recent stall.
+pub(crate) type Survivors = BTreeMap<u32, Launch>;
+
+/// Orders the processes of an instance, by their fence and then by the keeper's restarts.
+type Launch = Option<(Fence, u32)>;
+
+fn launch(process: &Process) -> Launch {
+    match process {
+        Process::Running { fence, restarts, .. } | Process::Exited { fence, restarts, .. } => {
+            Some((*fence, *restarts))
+        }
+        Process::Stopped => None,
     }
 }
 
@@ -144,6 +160,7 @@ impl Host {
         let gap = now.since(self.last_event_at);
         self.extend_migration_deadline(gap);
         let step = self.step();
+        self.record_survivors();
         let state = &mut self.wait.stalls;
         state.last = Some(now);
         let extends_deadline = state.stalls.record(gap);
@@ -173,6 +190,36 @@ impl Host {
         }
         self.restart_checks(now);
         self.persist_stalls(stalls);
+    }
+
+    /// Ends the grace period before a start, unless an earlier batch of the release still needs it.
+    pub(crate) fn end_grace_period(&mut self) {
+        if self.updated_liveness().is_empty() {
+            self.wait.stalls.grace_since = None;
+        }
+    }
+
+    /// Omits the instances that are being started, because their new processes may exist already.
+    fn record_survivors(&mut self) {
+        let is_starting = |number: &u32| {
+            self.step() == Some(Step::Starting)
+                && self.batches().is_none_or(|batches| batches.current.contains(number))
+        };
+        let settled = self.processes().filter(|(number, _)| !is_starting(number));
+        self.stall_survivors = settled.map(|(number, process)| (number, launch(process))).collect();
+    }
+
+    /// The cause of an exit. A stall excuses it only if the process lived through that stall.
+    pub(crate) fn cause_of_exit(&self, exit: Exit, now: Timestamp) -> Cause {
+        let started_later = self.processes().any(|(number, process)| {
+            matches!(process, Process::Exited { exit: own, .. } if *own == exit)
+                && self.stall_survivors.get(&number).is_some_and(|seen| *seen < launch(process))
+        });
+        let mut stalls = self.wait.stalls;
+        if started_later {
+            stalls.grace_since = None;
+        }
+        stalls.attribute(exit.cause(), self.policy().deadlines.healthy, now)
     }
 
     /// Persists the count. Otherwise agent restarts would let stalls extend a deadline forever.

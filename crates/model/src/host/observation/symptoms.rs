@@ -22,7 +22,8 @@ pub enum Symptom {
 
 impl Host {
     pub(crate) fn symptom(&self, now: Timestamp) -> Option<Symptom> {
-        if self.ledger.change.is_some() {
+        // A restart of a failing release leaves its host stuck.
+        if self.ledger.change.as_ref().is_some_and(|change| !change.is_stuck()) {
             return None;
         }
 
@@ -37,13 +38,23 @@ impl Host {
             return Some(Symptom::CrashLoop);
         }
 
-        // A process that has not been healthy yet may still be starting.
-        let mut limit = HANG_AFTER;
-        if self.watch.healthy_process != Some(self.process_identity()?) {
-            limit = limit.max(self.policy().deadlines.healthy);
+        if self.watch.hangs.is_symptom(now) {
+            return Some(Symptom::Hang);
         }
-        let unanswered_for = self.wait.probed_at?.since(self.wait.unanswered_since?);
+        let limit = self.with_time_to_start(HANG_AFTER)?;
+        let unanswered_for = self.unanswered_for();
         (unanswered_for >= limit).then_some(Symptom::Hang)
+    }
+
+    /// Extends `limit` for a process that has not been healthy yet. `None` if none runs.
+    pub(crate) fn with_time_to_start(&self, limit: Duration) -> Option<Duration> {
+        let has_started = self.watch.healthy_process == Some(self.process_identity()?);
+        Some(if has_started { limit } else { limit.max(self.policy().deadlines.healthy) })
+    }
+
+    pub(crate) fn unanswered_for(&self) -> Duration {
+        let probes = self.wait.probed_at.zip(self.wait.unanswered_since);
+        probes.map_or(Duration::ZERO, |(last, first)| last.since(first))
     }
 
     /// The pid and restart count of the running process.

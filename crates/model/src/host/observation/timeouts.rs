@@ -24,6 +24,10 @@ impl Timeouts {
         }
     }
 
+    pub(crate) fn length(&self) -> Duration {
+        self.0.map_or(Duration::ZERO, |(first, last)| last.since(first))
+    }
+
     pub(crate) fn may_be_busy(&self) -> bool {
         self.0.is_some_and(|(first, last)| last.since(first) < BUSY_LIMIT)
     }

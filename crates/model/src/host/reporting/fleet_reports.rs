@@ -6,7 +6,10 @@ use std::{collections::BTreeMap, time::Duration};
 use super::output_tails::Tail;
 use crate::{
     Fence, ReleaseId, Timestamp,
-    fleet::{Availability, Cause, ChangeGrant, Overlap, PhaseKind, Report, ServiceAssignment},
+    fleet::{
+        Availability, Cause, ChangeGrant, DataReceipt, Overlap, PhaseKind, ReceiptState, Report,
+        ServiceAssignment,
+    },
     host::{
         Answer, Effect, Host, MAX_GRANT_AGE, PendingReport, Phase, ReportId, Side,
         change::Clearance,
@@ -50,6 +53,8 @@ enum Kind {
 enum Topic {
     Ended,
     MigrationEnded,
+    DataReceived,
+    DataMissing,
     /// The release that the host is running.
     Runs,
     Overlap(Overlap),
@@ -274,6 +279,18 @@ impl Host {
     fn next_correction(&mut self) -> Option<(Report, Kind)> {
         let (_, assigned) = self.assigned.as_ref()?;
         let unreported = |topic: &Topic| !self.reports.reported.contains_key(topic);
+        if let Some(ReceiptState::Recorded(receipt)) = assigned.data_receipt
+            && receipt.is_missing_from(&self.ledger)
+        {
+            let correction = (Report::DataMissing(receipt), Kind::Correction(Topic::DataMissing));
+            return unreported(&Topic::DataMissing).then_some(correction);
+        }
+        if let Some(receipt @ DataReceipt { since, .. }) = self.ledger.data_receipt
+            && assigned.data_receipt == Some(ReceiptState::Awaited { since })
+            && unreported(&Topic::DataReceived)
+        {
+            return Some((Report::DataReceived(receipt), Kind::Correction(Topic::DataReceived)));
+        }
         if let Some(report) = self.lost_change_report(assigned)
             && unreported(&Topic::Ended)
         {

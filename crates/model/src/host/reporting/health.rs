@@ -43,6 +43,9 @@ pub struct Health {
     pub crash_loop: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub symptom: Option<Symptom>,
+    /// The last probe got no answer. That ends with an answer or a symptom.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_hang: bool,
     /// There is no probe, or one that only connects. The driver fills this in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub misses_hangs: bool,
@@ -119,6 +122,7 @@ impl Host {
             memory_bytes: None,
             crash_loop: self.watch.restarts.is_loop(now),
             symptom: self.symptom(now),
+            may_hang: self.wait.unanswered_since.is_some(),
             misses_hangs: false,
             shared_assets: None,
             instances: processes.iter().map(instance).collect(),

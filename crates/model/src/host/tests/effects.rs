@@ -195,7 +195,7 @@ impl World {
         if let Process::Running { .. } = self.process {
             let is_deregistered = matches!(self.target_health(), TargetHealth::Absent);
             assert!(
-                is_deregistered || !self.setup.has_balancer,
+                is_deregistered || !self.setup.has_balancer || self.host.has_data_moved,
                 "promise P4 (order): stopped while the balancer says {:?}",
                 self.target_health()
             );
@@ -283,7 +283,7 @@ impl World {
         let assignment = &mut self.assignment;
         match report {
             Report::Staged { release } => drop(assignment.staged.insert(release.clone())),
-            Report::CurrentRelease { release } => assignment.current.clone_from(release),
+            Report::CurrentRelease { release, .. } => assignment.current.clone_from(release),
             Report::Availability { availability, .. } => assignment.availability = *availability,
             Report::Changed { .. } => {
                 assignment.current = granted.and_then(|granted| granted.to);

@@ -9,9 +9,11 @@ mod crashes;
 mod drains;
 mod effects;
 mod failures;
+mod hangs;
 mod health;
 mod lost_log;
 mod migrations;
+mod old_copy;
 mod phases;
 mod prestart;
 mod process;
@@ -79,6 +81,7 @@ fn release(id: &str) -> Release {
 /// An assignment without grants or releases to stage.
 fn idle_assignment(current: Option<&str>) -> ServiceAssignment {
     ServiceAssignment {
+        data_receipt: None,
         signatures: Default::default(),
         overlap: None,
         stage: vec![],
@@ -113,6 +116,7 @@ fn grant(revision: u64, from: Option<&str>, to: Option<&str>) -> ChangeGrant {
         together: false,
         compares_ports: false,
         rejoin_soak: None,
+        is_known_release: false,
     }
 }
 

@@ -218,3 +218,26 @@ fn failing_probe_after_a_stall_pauses_the_soak() {
         world.now.since(healthy_at)
     );
 }
+
+#[test]
+fn earlier_stall_does_not_excuse_a_new_release() {
+    let mut world = serving(PROBE_ONLY, Some("a"));
+    world.stall(secs(60), secs(0));
+    world.run(secs(2));
+    world.set_behaviour("b", Behaviour { exits_after: Some((secs(0), 1)), ..HEALTHY });
+    world.change(Some("a"), Some("b"));
+    world.run(secs(30));
+    assert_eq!(failure_cause(&world), Cause::Release);
+}
+
+#[test]
+fn stall_does_not_excuse_a_restarted_process() {
+    let mut world = serving(PROBE_ONLY, Some("a"));
+    world.stall(secs(60), secs(0));
+    for _ in 0..2 {
+        world.run(secs(2));
+        world.exit_now();
+        world.run(secs(15));
+    }
+    assert_eq!(outage_causes(&world), [Cause::Infrastructure, Cause::Release]);
+}

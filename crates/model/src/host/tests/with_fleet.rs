@@ -149,6 +149,7 @@ fn with_real_fleet(setup: Setup) -> World {
         migrated: Default::default(),
         migrated_before: Default::default(),
         holdings: Default::default(),
+        kept_data: Default::default(),
         system: None,
     };
     let reply = real.apply(Mutation::Enrol(enrolment));

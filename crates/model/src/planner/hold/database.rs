@@ -35,7 +35,7 @@ impl Hold {
             ],
             Obstacle::DataHostLost { host, is_gone: true } => advice![
                 format!(
-                    "you add {host} to the service again. If it then stands by, save the folders that it still has. Restore that copy, or else a backup: "
+                    "you add {host} to the service again (in a fleet from setup: recover USER@{host}). If it then stands by, save the folders that it or a former data host still has. Restore that copy, or else a backup: "
                 ),
                 Remedy::RestoreData(self.service.clone())
             ],

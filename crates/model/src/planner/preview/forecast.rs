@@ -109,6 +109,8 @@ pub enum End {
     Finished(Outcome),
     /// The rollout would wait indefinitely. The last holds give the reason.
     Held,
-    /// The simulation reached its work limit. The remaining hosts would follow the same pattern.
+    /// The push would complete, but has too many turns to list.
     Truncated,
+    /// The push is too large to simulate.
+    Unknown,
 }

@@ -1,9 +1,9 @@
 //! Runs a simulated push to its end, once for all its services.
 
-use super::{End, Preview, Sandbox, recorder::Recorder};
+use super::{End, Preview, Sandbox, WORK_LIMIT, recorder::Recorder};
 use crate::{
     HostId, RolloutId,
-    fleet::{Mutation, Obstacle, Reply, Step},
+    fleet::{Mutation, Obstacle, Outcome, Reply, Step},
     planner::{HoldReason, plan},
 };
 
@@ -29,8 +29,31 @@ impl Simulation<'_> {
         found
     }
 
+    /// Runs the push to its end. After `work_limit`, it records no more waves, and updates the
+    /// remaining hosts at once, so that it still meets every later gate and obstacle.
+    pub(super) fn finish(mut self, work_limit: usize, accepted: bool) -> Vec<Preview> {
+        let mut end = self.run(work_limit);
+        let mut recorded_waves = Vec::new();
+        if end == End::Unknown {
+            self.for_each(|it| {
+                recorded_waves.push(it.preview.forecast.waves.clone());
+                it.sandbox.lift_limits();
+            });
+            end = self.run(WORK_LIMIT);
+        }
+
+        self.for_each(|it| it.finish(&end, accepted));
+        for (Preview { forecast, .. }, waves) in self.previews.iter_mut().zip(recorded_waves) {
+            forecast.waves = waves;
+            if forecast.end == End::Finished(Outcome::Completed) {
+                forecast.end = End::Truncated;
+            }
+        }
+        self.previews
+    }
+
     /// Returns the end for the services whose rollout has no outcome.
-    pub(super) fn run(&mut self, work_limit: usize) -> End {
+    fn run(&mut self, work_limit: usize) -> End {
         let step_cost: usize =
             self.sandbox.fleet.hosts.values().map(|host| host.services.len()).sum();
         for _ in 0..work_limit / (step_cost + 1) {
@@ -38,7 +61,7 @@ impl Simulation<'_> {
                 return End::Held;
             }
         }
-        End::Truncated
+        End::Unknown
     }
 
     /// Returns false if nothing can make progress.

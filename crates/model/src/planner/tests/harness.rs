@@ -74,6 +74,7 @@ impl Harness {
             migrated: Default::default(),
             migrated_before: Default::default(),
             holdings: Default::default(),
+            kept_data: Default::default(),
             system: None,
         };
         assert_eq!(self.apply(Mutation::Enrol(enrolment)), Reply::Done);

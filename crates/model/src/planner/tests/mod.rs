@@ -30,6 +30,9 @@ scenarios! {
     abandoned
     abort
     abort_leave
+    admitted_before_canary
+    admitted_during_restart
+    admitted_host_fails
     all_replaced
     bad_release
     bad_release_in_second_wave
@@ -46,6 +49,8 @@ scenarios! {
     joiner_after_all
     joiner_after_canary
     joiner_before_canary
+    joiner_cannot_stage
+    joiner_on_old_release
     joiner_while_a_host_is_silent
     joiner_of_first_rollout
     leader_change

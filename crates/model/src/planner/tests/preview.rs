@@ -10,6 +10,7 @@ use crate::{
         Preview,
         preview::{End, MigrationForecast, Push, Start, Turn, preview, preview_with_limit},
     },
+    policy::{Gate, GatePoint},
 };
 
 /// Renders a preview for the scenario files. In the output, "up to date" lists the hosts that
@@ -70,7 +71,7 @@ pub(super) fn render(preview: &Preview) -> String {
     let _ = match &forecast.end {
         End::Finished(outcome) => writeln!(text, "ends: {}", outcome.label()),
         End::Held => writeln!(text, "ends: blocked"),
-        End::Truncated => writeln!(text, "cut short"),
+        End::Truncated | End::Unknown => writeln!(text, "cut short"),
     };
     text
 }
@@ -212,5 +213,33 @@ fn preview_matches_the_actual_rollout() {
                 }
             }
         }
+    }
+}
+
+#[test]
+fn truncated_preview_finds_later_blockers() {
+    let web = "web".parse().unwrap();
+    let r2 = script::release("r2");
+    let options = Default::default();
+    let gate = Gate {
+        name: "review".into(),
+        at: GatePoint::Done,
+        approvals: 1,
+        self_approval: false,
+        window: None,
+    };
+    let gated = Policy { gates: vec![gate], ..Policy::default() };
+
+    for (commands, policy, work_limit, blocker) in [
+        ("", Some(&gated), 600, "gate_approval"),
+        ("drain h30\nadvance 60s\n", None, 0, "no_free_slot"),
+    ] {
+        let harness = script::run_commands(&format!("fleet hosts=30 running=r1\n{commands}"));
+        let push = Push { service: &web, release: &r2, policy, options: &options };
+        let previews =
+            preview_with_limit(work_limit, &harness.fleet, &harness.sightings, harness.now, push);
+        let Preview { forecast, holds, .. } = previews.unwrap().remove(0);
+        assert_eq!(forecast.end, End::Held, "{blocker}");
+        assert!(holds.iter().any(|(hold, _)| hold.why.name() == blocker), "{holds:?}");
     }
 }

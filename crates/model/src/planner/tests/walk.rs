@@ -127,6 +127,7 @@ impl Walk {
             migrated: Default::default(),
             migrated_before: Default::default(),
             holdings: Default::default(),
+            kept_data: Default::default(),
             system: None,
         };
         assert_eq!(self.propose(Mutation::Enrol(enrolment)), Reply::Done);
@@ -161,7 +162,7 @@ impl Walk {
         };
         assert!(before == *fleet, "a preview changes nothing");
         assert!(
-            previewed.forecast.end != End::Truncated,
+            !matches!(previewed.forecast.end, End::Truncated | End::Unknown),
             "a preview of a small fleet is cut short: {previewed:?}"
         );
         assert!(

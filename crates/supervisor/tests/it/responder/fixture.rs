@@ -66,6 +66,7 @@ impl Fixture {
         let probe = ProbeSpec::Http {
             path: "/".into(),
             status: 200,
+            lenient: false,
             headers: [].into(),
             timeout: Duration::from_secs(2),
         };

@@ -7,8 +7,10 @@ use tonic::Code;
 
 use super::{audit_lines, start_fleet};
 
+// The client answers no ping while it encodes these requests. On a busy machine that takes so long
+// that the agent closes the connection.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
+#[ignore = "stress test, needs all cores"]
 async fn oversized_input_is_refused_before_decoding() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "")?;
     // Limit the agent to 100 MB. Decoding either `LogsRequest` below would need more memory than

@@ -100,3 +100,23 @@ async fn push_waits_for_a_save() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn check_fails_after_the_log_is_lost_during_a_save() -> Result<()> {
+    let mut fixture = start_on_one_host().await?;
+    fixture.power_off(1)?;
+    fs::write(stored(&fixture, 0, "large"), vec![1; 60 << 20])?;
+    let _save = cli(&fixture, "data save --to - --yes").stdout(Stdio::piped()).spawn()?;
+    wait_for_output(&fixture, "status web", "stopped for a data transfer").await?;
+    run_ok(&fixture, &[0], "status --check").await?;
+
+    fixture.fleet.kill(0)?;
+    fixture.reset_log(0)?;
+    fixture.fleet.start(0)?;
+    let expected = (1, "`deployinator hosts admit h1`");
+    let check = async || expect_exit(&fixture, &[], 0, "status --check", expected).await.ok();
+    poll_until("the check fails", check).await?;
+    run_ok(&fixture, &[0], "hosts admit h1 --wait").await?;
+    run_ok(&fixture, &[0], "status --check").await.map(drop)
+}

@@ -3,16 +3,15 @@
 
 use std::fs;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use demo::programs::Released;
 use serde_json::Value;
 use tests::{TestFleet, poll_until};
-use tokio::process::Command;
 
 use super::{
     answers,
     cli::{self, expect, json, run},
-    recording_path, restore_fleet,
+    lose_log, recording_path, restore_fleet,
 };
 
 /// By this time `hourly` has missed three runs, and no other job has been due.
@@ -49,13 +48,7 @@ async fn application_keeps_its_jobs_name_and_assets(release: Released) -> Result
 
 async fn new_cluster_adopts_the_checkpoints(release: Released) -> Result<()> {
     let (_lock, mut fixture) = restore_fleet(release, "jobs.tar.gz", 2).await?;
-    for agent in &fixture.fleet.agents {
-        fs::remove_file(agent.state.join("raft/raft.redb"))?;
-        let mut reset = Command::new(fixture.agent_program());
-        let output =
-            reset.args(["reset-cluster", "--state-dir"]).arg(&agent.state).output().await?;
-        ensure!(output.status.success(), "{output:?}");
-    }
+    lose_log(&fixture).await?;
     start(&mut fixture).await?;
     expect(&fixture, "status", (0, "log was lost")).await?;
     expect(&fixture, "policy show web", (0, "after_canary = \"together\"")).await?;

@@ -256,7 +256,7 @@ async fn large_policy_round_trips_and_bad_calls_fail() -> Result<()> {
     });
     let gates = vec![v1::Gate { name: "hours".into(), window, ..Default::default() }];
     let policy = Some(v1::Policy { gates, ..Default::default() });
-    let request = v1::SetPolicyRequest { service: "web".into(), by: None, policy };
+    let request = v1::SetPolicyRequest { service: "web".into(), by: None, policy, expected: None };
     let refused = client.set_policy(request).await.unwrap_err();
     assert!(
         refused.code() == Code::InvalidArgument && refused.message().contains("Mars/Olympus"),

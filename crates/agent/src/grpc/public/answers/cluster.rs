@@ -37,6 +37,7 @@ pub(in crate::grpc) fn cluster(membership: &Membership, source: Source) -> v1::C
             .present()
             .map(|(host, record)| fleet_host(host, record, view.as_ref()))
             .collect(),
+        lost: fleet.lost_hosts().map(ToString::to_string).collect(),
         fleet_level: fleet.level,
         level_held: crate::status::system::level_blocker(&fleet),
     }

@@ -16,6 +16,7 @@ use crate::{
         scratch::Scratch,
         source::{Source, SourceKind},
     },
+    commands::unless_refused,
     failure::Failure,
     render,
 };
@@ -95,14 +96,14 @@ pub(super) async fn warn_of_lost_manifest(
     client: &Client,
     services: &[ServiceName],
     local: &Local,
-) {
+) -> Result<(), Failure> {
     if !local
         .unpacked()
         .is_some_and(|root| application::defined_in(&root).is_ok_and(|it| it.is_empty()))
     {
-        return;
+        return Ok(());
     }
-    let Ok(status) = client.status(None).await else { return };
+    let status = unless_refused(client.status(None).await)?;
     let was_defined = |name: &&ServiceName| {
         let completed =
             status.service(name.as_str()).and_then(|service| service.completed.as_ref());
@@ -115,6 +116,7 @@ pub(super) async fn warn_of_lost_manifest(
             manifest::FILE
         ));
     }
+    Ok(())
 }
 
 /// Fails if `--manifest` or `--platform` was passed. Called for sources that are not local images.

@@ -126,7 +126,7 @@ pub(super) async fn deliver(
         checks::review(client, unpacked.into(), args).await?;
     }
     if local.id.is_image() {
-        image::warn_of_lost_manifest(client, services, &local).await;
+        image::warn_of_lost_manifest(client, services, &local).await?;
         return deliver_required(client, services, local, "a container image", args).await;
     }
 

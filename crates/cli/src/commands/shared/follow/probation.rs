@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::{
     Exit,
-    v1::{Ended, Probation, RolloutKind},
+    v1::{Ended, Probation, RolloutKind, StatusResponse},
 };
 use model::{RolloutId, ServiceName};
 use tokio::time::{Instant, sleep};
@@ -31,7 +31,7 @@ pub(super) async fn follow(
     let service = options.service.clone();
     let id = RolloutId(ended.rollout);
     let push = match options.until {
-        Until::Stable => push_to_await(context, options, ended).await?,
+        Until::Stable => push_to_await(context, options, state, ended).await?,
         Until::Canary | Until::Held | Until::Done => None,
     };
     let Some(push) = push else {
@@ -52,6 +52,8 @@ pub(super) async fn follow(
         render::warn(&format!(
             "{push} has no probation: only a push gets one, if its policy sets probation"
         ));
+        let status = context.client.status(None).await?;
+        IfDown::Fail.check(status.service(service.as_str()).into_iter())?;
         context.printer.ended(&service, ended, &BTreeMap::new());
         return Ok(Exit::Done.code());
     };
@@ -75,26 +77,40 @@ pub(super) async fn follow(
     Ok(exit.code())
 }
 
+/// The pushes that are on probation.
+pub(super) fn running_in(status: &StatusResponse) -> impl Iterator<Item = u64> {
+    let probations = status.services.iter().filter_map(|it| it.probation.as_ref());
+    probations.filter(|it| it.state == Probation::RUNNING).map(|it| it.rollout)
+}
+
 /// The push whose probation decides the exit code, or `None` if the rollout's own failure does.
 async fn push_to_await(
     context: &Context,
     options: &FollowOptions,
+    state: &FollowState,
     ended: &Ended,
 ) -> Result<Option<RolloutId>, Failure> {
     let has_completed = ended.exit() == Exit::Done.code();
     let mut push = has_completed.then_some(ended.rollout);
-    if options.rollout.is_some() && !options.has_ended {
-        return Ok(push.map(RolloutId));
+
+    // The rollout may be the fleet's own rollback, or a restart of a release that has not passed.
+    let history = context.client.history(&options.service, 0).await?.rollouts;
+    let mut probations = history.iter().filter_map(|it| it.probation.as_ref());
+    let running =
+        probations.find(|it| it.state == Probation::RUNNING && it.rollout <= ended.rollout);
+    if let Some(probation) = running.filter(|_| has_completed) {
+        return Ok(Some(RolloutId(probation.rollout)));
     }
 
-    // The last rollout may be the fleet's own rollback, or a restart of the failed release.
-    let history = context.client.history(&options.service, 0).await?.rollouts;
     let release_of = |id| Some(&history.iter().find(|it| it.id == id)?.target.as_ref()?.id);
     let last_push = history.iter().find(|it| {
         it.id <= ended.rollout && it.kind() == RolloutKind::Push && it.exit_code() == Some(0)
     });
+    // A rollout that began after the failure may be its fix.
+    let is_live = options.rollout.is_some() && !options.has_ended;
     if let Some(probation) = last_push.and_then(|it| it.probation.as_ref())
         && probation.has_failed()
+        && (!is_live || state.seen_on_probation.contains(&probation.rollout))
     {
         let is_its_rollback =
             options.rollout.is_none() && probation.rollback == Some(ended.rollout);
@@ -115,7 +131,7 @@ async fn wait_for_end(
 ) -> Result<Option<Probation>, Failure> {
     let mut last_answer = Instant::now();
     loop {
-        match context.client.history(service, 0).await {
+        match context.client.without_retries().history(service, 0).await {
             Ok(history) if history.stale => state.no_quorum = Some(history.stale_reason),
             Ok(history) => {
                 let rollout = history.rollouts.into_iter().find(|it| it.id == push.0);

@@ -73,7 +73,8 @@ async fn read(
     context: &Context,
     service: &ServiceName,
 ) -> Result<(HistoryResponse, StatusResponse), ClientError> {
-    Ok((context.client.history(service, 0).await?, context.client.status(Some(service)).await?))
+    let client = context.client.without_retries();
+    Ok((client.history(service, 0).await?, client.status(Some(service)).await?))
 }
 
 fn search<'a>(

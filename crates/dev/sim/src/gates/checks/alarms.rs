@@ -34,7 +34,7 @@ fn can_act(service: &Service, rollout: &Rollout, alarm: &Alarm) -> bool {
             .get(&release.id)
             .is_none_or(|migration| migration.fleet == MigrationState::Succeeded)
     };
-    let can_revert = !rollout.downtime.irreversible
+    let can_revert = !service.is_irreversible()
         && rollout
             .before
             .as_ref()

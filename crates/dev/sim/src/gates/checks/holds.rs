@@ -65,9 +65,12 @@ impl Gates {
                         && !fleet.may_stage_next(&hold.service)
                         && service.migration_lock().is_none()
                         && plan.mutations.is_empty();
-                require(!is_queued, "P19", || {
-                    format!("a rollback is queued behind {}: {wait}", active.id)
-                })?;
+                let is_excused = is_queued && has_stopped_partner(fleet, active);
+                require(
+                    !is_queued || self.coverage.exempts(Exception::PartnerIsDown, is_excused),
+                    "P19",
+                    || format!("a rollback is queued behind {}: {wait}", active.id),
+                )?;
             }
         }
         if plan.mutations.is_empty() {
@@ -138,7 +141,13 @@ impl Gates {
         if service.is_down() || service.last_completed().is_none() {
             return Ok(());
         }
-        let adopts = steps(plan, name).any(|it| matches!(it, Step::Adopt { .. }));
+        // One of the rollout's own hosts may return to it, and serves its release meanwhile.
+        let is_new = |host| {
+            fleet.hosts[host].services[name].current.is_none()
+                || service.active().is_none_or(|active| !active.parts.contains_key(host))
+        };
+        let adopts =
+            steps(plan, name).any(|it| matches!(it, Step::Adopt { host, .. } if is_new(host)));
         require(!adopts || service.active().is_some_and(Rollout::has_no_hosts), "P7", || {
             format!("a new host joins the held rollout of {name}")
         })?;
@@ -166,6 +175,16 @@ impl Gates {
             format!("a new host of {name} waits for a gate")
         })
     }
+}
+
+/// Whether a joint push has yet to start another service that it has stopped. Ending the push would
+/// leave that service down.
+fn has_stopped_partner(fleet: &Fleet, push: &Rollout) -> bool {
+    let mut others = push.joint.iter().filter(|name| **name != push.service);
+    others.any(|name| {
+        fleet.services[name].is_down()
+            && fleet.hosts_declaring(name).any(|(_, it)| it.is_included() && it.current.is_none())
+    })
 }
 
 /// A push that has to migrate again does not count as a rollback.

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use model::{
-    Release, ReleaseId, ServiceName,
-    fleet::{EventKind, Mutation, Outcome, Reply, Request, Revert, Rollout, RolloutKind},
+    Release, ReleaseId, RolloutId, ServiceName,
+    fleet::{EventKind, Mutation, Outcome, Reply, Request, Revert, Rollout, RolloutKind, Service},
 };
 
 use super::{AppliedEntry, Gates, Record, Verdict, new_events, require};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct ReleaseHistory {
     /// Ordered by their last completion.
     completed: Vec<ReleaseId>,
@@ -18,9 +18,25 @@ pub(super) struct ReleaseHistory {
     rolled_back: BTreeSet<ReleaseId>,
     /// The subset of `rolled_back` whose rollback was requested.
     rejected: BTreeSet<ReleaseId>,
+    /// The releases from before the service's removal. A push of one passes the gates again.
+    removed: BTreeSet<ReleaseId>,
+    /// The last rollback after a failed probation.
+    automatic: Option<RolloutId>,
 }
 
 impl ReleaseHistory {
+    pub(super) fn adopted(service: &Service) -> Self {
+        let is_forgotten = |id: &ReleaseId| service.completed().iter().all(|it| it.id != *id);
+        let rolled_back = || service.retreats().keys().cloned();
+        Self {
+            completed: lineage(service),
+            rolled_back: rolled_back().collect(),
+            rejected: rolled_back().filter(|release| service.is_rejected(release)).collect(),
+            removed: lineage(service).into_iter().filter(is_forgotten).collect(),
+            automatic: None,
+        }
+    }
+
     fn complete(&mut self, target: &ReleaseId, is_rollback: bool) {
         let was_rolled_back = self.rolled_back.remove(target);
         let is_forward = self.rejected.remove(target) || (was_rolled_back && !is_rollback);
@@ -31,6 +47,7 @@ impl ReleaseHistory {
         }
         self.completed.retain(|release| release != target);
         self.completed.push(target.clone());
+        self.removed.remove(target);
     }
 
     fn undo(&mut self, push: &Rollout, rollback: &Rollout) {
@@ -56,9 +73,10 @@ impl Record {
     /// Whether the release is the current one, or an earlier good one.
     pub(super) fn is_approved(&self, service: &ServiceName, release: &Release) -> bool {
         self.histories.get(service).is_some_and(
-            |ReleaseHistory { completed, rolled_back, .. }| {
-                completed.last() == Some(&release.id)
-                    || (completed.contains(&release.id) && !rolled_back.contains(&release.id))
+            |ReleaseHistory { completed, rolled_back, removed, .. }| {
+                let is_good = completed.last() == Some(&release.id)
+                    || (completed.contains(&release.id) && !rolled_back.contains(&release.id));
+                is_good && !removed.contains(&release.id)
             },
         )
     }
@@ -108,6 +126,12 @@ impl Gates {
 
     pub(super) fn check_release_history(&mut self, applied: &AppliedEntry<'_>) -> Verdict {
         self.record_joined_rollback(applied);
+        for (name, history) in &mut self.record.histories {
+            if applied.after.services[name].is_removed() {
+                history.removed.extend(history.completed.iter().cloned());
+            }
+        }
+
         for event in new_events(applied.after) {
             let Some((name, id)) = event.service.as_ref().zip(event.rollout) else { continue };
             let rollouts = applied.after.services[name].rollouts();
@@ -138,6 +162,8 @@ impl Gates {
                     let current = history.completed.last().filter(|current| *current != target);
                     history.rolled_back.extend(current.cloned());
                     history.rejected.extend(current.cloned());
+                    history.automatic =
+                        matches!(applied.mutation, Mutation::Plan { .. }).then_some(id);
                     if name.is_system() {
                         self.hit_rare("system rollback");
                     } else if !rollout.joint.is_empty() {
@@ -156,9 +182,31 @@ impl Gates {
                     EventKind::RolloutEnded { outcome: Outcome::Completed },
                     RolloutKind::Push | RolloutKind::Rollback,
                 ) => history.complete(target, rollout.kind == RolloutKind::Rollback),
+                // The release stays, and no operator has rejected it.
+                (EventKind::RolloutEnded { outcome }, _)
+                    if history.automatic == Some(id)
+                        && !matches!(outcome, Outcome::Superseded { .. })
+                        && let Some(current) = history.completed.last() =>
+                {
+                    history.rolled_back.remove(current);
+                    history.rejected.remove(current);
+                }
                 _ => (),
             }
         }
         Ok(())
     }
+}
+
+/// The releases that the log knows as completed, ordered by their last completion.
+fn lineage(service: &Service) -> Vec<ReleaseId> {
+    let rollouts = service.rollouts().values();
+    let completions =
+        rollouts.filter(|it| it.outcome() == Some(&Outcome::Completed) && !it.is_undo());
+    let mut releases = Vec::new();
+    for release in completions.flat_map(|it| &it.target).chain(service.completed()) {
+        releases.retain(|known| *known != release.id);
+        releases.push(release.id.clone());
+    }
+    releases
 }

@@ -5,6 +5,7 @@ mod alarms;
 mod holds;
 mod lineage;
 mod passing;
+mod recovery;
 mod requests;
 mod waves;
 
@@ -24,7 +25,7 @@ use crate::{
 };
 
 /// The history that the checks need.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Record {
     is_frozen: bool,
     banned: BTreeSet<String>,
@@ -36,7 +37,7 @@ pub(super) struct Record {
     checked_holds: BTreeSet<(Hold, u32)>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct RolloutRecord {
     /// By gate: each approver, and whether that is an authenticated person other than the pusher.
     approvers: BTreeMap<String, BTreeMap<Option<String>, bool>>,
@@ -85,10 +86,14 @@ impl Gates {
         moment: PlanTime,
         at: SimTime,
     ) -> Verdict {
-        self.check_request(applied)?;
-        self.check_quarantines(applied)?;
-        self.check_gates_passed(applied, moment, at)?;
-        self.check_release_history(applied)
+        // Each check also updates the record, even if another's violation is excused.
+        let verdicts = [
+            self.check_request(applied),
+            self.check_quarantines(applied),
+            self.check_gates_passed(applied, moment, at),
+            self.check_release_history(applied),
+        ];
+        verdicts.into_iter().collect()
     }
 
     /// Checks a plan for the latest state of the fleet.
@@ -128,8 +133,13 @@ fn linked_rollouts<'a>(
     // Each service has its own secrets, so the targets of one release can differ in their version.
     let release = |rollout: &'a Rollout| rollout.target.as_ref().map(|target| &target.id);
     let others = fleet.services.values().filter_map(Service::active).filter(move |it| {
-        let shares_downtime =
-            it.downtime.requested && rollout.downtime.requested && release(it) == release(rollout);
+        // A joint push stops nothing while it is queued in one of its services.
+        let is_queued = it.joint.iter().any(|name| fleet.services[name].next_id() == Some(it.id));
+        let shares_downtime = it.downtime.requested
+            && rollout.downtime.requested
+            && release(it) == release(rollout)
+            && fleet.services[&rollout.service].database().partners.contains(&it.service)
+            && !is_queued;
         it.service != rollout.service
             && (shares_downtime || it.id == rollout.id && rollout.joint.contains(&it.service))
     });

@@ -27,7 +27,10 @@ impl Gates {
         for event in new_events(applied.after) {
             let Some((name, id)) = event.service.as_ref().zip(event.rollout) else { continue };
             let record = self.record.entry(name, id);
-            let Some(rollout) = fleet.services[name].rollouts().get(&id) else { continue };
+            let Some(rollout) = fleet.services.get(name).and_then(|it| it.rollouts().get(&id))
+            else {
+                continue;
+            };
             match &event.kind {
                 EventKind::RolloutPhaseChanged { phase: RolloutPhase::Staging } => {
                     record.has_started = false;
@@ -115,11 +118,9 @@ impl Gates {
                     && !is_down(fleet, active);
                 require(!is_frozen, "P19", || format!("{name} migrates during a freeze"))?;
             }
-            for change in applied
-                .after
-                .hosts_declaring(name)
-                .filter_map(|(_, host_service)| applied.new_change(host_service))
-            {
+            // P27 stops the copy of a standby, whatever the rollout does.
+            let hosts = applied.after.hosts_declaring(name).filter(|(_, it)| !it.stands_by);
+            for change in hosts.filter_map(|(_, host_service)| applied.new_change(host_service)) {
                 if change.purpose == Purpose::Rollout(active.id) {
                     self.check_start_gates(fleet, active, moment)?;
                     self.check_gates(fleet, active, None, moment)?;
@@ -148,7 +149,7 @@ impl Gates {
         Ok(())
     }
 
-    fn mark_started(&mut self, fleet: &Fleet, rollout: &Rollout) {
+    pub(super) fn mark_started(&mut self, fleet: &Fleet, rollout: &Rollout) {
         if !self.record.rollout(rollout).has_started {
             for member in linked_rollouts(fleet, rollout) {
                 self.record.entry(&member.service, member.id).has_started = true;
@@ -369,7 +370,7 @@ fn exceeds_canary(record: &Record, fleet: &Fleet, rollout: &Rollout, wave: &[Hos
     let mut added = 0;
     for (host, host_service) in fleet
         .hosts_declaring(&rollout.service)
-        .filter(|(_, it)| it.excluded.is_none() && it.parked.is_none())
+        .filter(|(_, it)| it.excluded.is_none() && it.parked.is_none() && !it.stands_by)
     {
         if host_service.current.as_ref().is_some_and(|it| !record.is_approved(&rollout.service, it))
         {

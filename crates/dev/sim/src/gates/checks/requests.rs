@@ -38,7 +38,7 @@ impl Gates {
             self.record_fleet_mutation(applied);
             return Ok(());
         };
-        let before = &applied.before.services[name];
+        let Some(before) = applied.before.services.get(name) else { return Ok(()) };
         let after = &applied.after.services[name];
         if before.policy != after.policy {
             if let Some(id) = before.active_id() {

@@ -200,7 +200,9 @@ fn eligible_hosts(
     }
 
     let eligible = fleet.hosts_declaring(name).filter(|(_, it)| {
-        it.current.as_ref().is_some_and(|current| current.id == *release)
+        it.current
+            .as_ref()
+            .is_some_and(|current| current.id == *release || record.active().is_some())
             && it.parked.is_none()
             && it.excluded.is_none()
     });

@@ -1,18 +1,18 @@
-//! The fleet's own rollback is safe, goes one release back, and quarantines nothing. If there is
-//! none, the recorded reason is true.
+//! The fleet's own rollback is safe, skips only unproven releases, and quarantines nothing. If there
+//! is none, the recorded reason is true.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Release, Revision, RolloutId, ServiceName,
     fleet::{
-        EventKind, Mutation, Outcome, Probation, Reply, Request, Revert, RollbackObstacle,
-        RolloutKind, RolloutPhase, Service,
+        EventKind, Mutation, Outcome, Probation, Refusal, Rejection, Reply, Request, Revert,
+        RollbackObstacle, RolloutKind, RolloutPhase, Service,
     },
     policy::OnFailure,
 };
 
-use super::{AppliedEntry, Downtime, Verdict, Watch, require};
+use super::{AppliedEntry, Downtime, Unproven, Verdict, Watch, require};
 use crate::{
     gates::{is_manual, operator},
     world::World,
@@ -22,7 +22,7 @@ use crate::{
 pub(super) struct Rollbacks {
     pub(super) automatic: BTreeSet<RolloutId>,
     /// The rollback that each service's next plain `rollback` must join.
-    unacknowledged: BTreeMap<ServiceName, RolloutId>,
+    pub(super) unacknowledged: BTreeMap<ServiceName, RolloutId>,
 }
 
 impl Rollbacks {
@@ -32,6 +32,8 @@ impl Rollbacks {
         downtime: &Downtime,
         applied: &AppliedEntry<'_>,
         watch: &Watch,
+        failing: &ServiceName,
+        unproven: &Unproven,
     ) -> Verdict {
         let id = RolloutId(applied.after.revision.0);
         self.automatic.insert(id);
@@ -45,19 +47,30 @@ impl Rollbacks {
 
             let previous = service.rollouts()[&watch.push].before.as_ref();
             let previous = previous.filter(|it| it.id != watch.release);
-            let Some(target) = service.rollouts().get(&id).and_then(|it| it.target.as_ref()) else {
-                require(previous.is_none(), || format!("{id} leaves out {name}"))?;
-                continue;
-            };
-
             let before = &applied.before.services[name];
             let is_usable = |it: &&Release| {
                 !before.quarantine().contains_key(&it.id)
                     && !before.is_rejected(&it.id)
                     && !before.is_ahead(it)
             };
-            require(previous.filter(is_usable).is_none_or(|it| it.id == target.id), || {
-                format!("{id} takes {name} past its previous release, to {}", target.id)
+            let is_proven = |it: &&Release| {
+                before
+                    .last_push_of(it)
+                    .is_none_or(|push| !unproven.contains_key(&(name.clone(), push.id)))
+            };
+            let earlier = before.completed().iter().rev().skip(1).filter(is_usable);
+            let proven = earlier.clone().find(is_proven);
+
+            let Some(target) = service.rollouts().get(&id).and_then(|it| it.target.as_ref()) else {
+                require(previous.and(proven).is_none(), || format!("{id} leaves out {name}"))?;
+                continue;
+            };
+            for skipped in earlier.take_while(|it| it.id != target.id) {
+                world.count_probation_case("skips an unproven release");
+                require(!is_proven(&skipped), || format!("{id} takes {name} past {}", skipped.id))?;
+            }
+            require(name != failing || proven.is_none_or(|it| it.id == target.id), || {
+                format!("{id} takes {name} to the unproven {}", target.id)
             })?;
             require(!may_be_broken(world, downtime, service, target), || {
                 format!("{id} takes {name} to {} after a downtime without a schema", target.id)
@@ -130,8 +143,10 @@ pub(super) fn check_obstacle(
             world.count_probation_case("stays: downtime");
             let mut rollouts = world.fleet.services.values().flat_map(|it| it.rollouts().values());
             rollouts.any(|it| {
-                downtime.was_requested(it.id)
-                    && it.target.as_ref().is_some_and(|target| target.schema.is_none())
+                let lacks_schema = it.target.as_ref().is_some_and(|target| target.schema.is_none());
+                // A push inherits the downtime of a rollout that was lost with the log.
+                let is_inherited = world.recoveries.has_gap && it.downtime.irreversible;
+                (downtime.was_requested(it.id) && lacks_schema) || is_inherited
             })
         }
         RollbackObstacle::Secrets => {
@@ -141,6 +156,14 @@ pub(super) fn check_obstacle(
             let earlier = service.rollouts().range(..watch.push);
             earlier.flat_map(|(_, it)| &it.probation).any(Probation::has_failed)
         }),
+        RollbackObstacle::Refused(refusal)
+            if matches!(**refusal, Refusal::Rejected(Rejection::RollbacksDiffer { .. })) =>
+        {
+            let targets = services(world, watch).map(|(_, it)| {
+                it.proven_release().or(it.rollback_target()).map(|release| &release.id)
+            });
+            targets.collect::<BTreeSet<_>>().len() > 1
+        }
         RollbackObstacle::Refused(_) => {
             world.count_probation_case("stays: refused");
             services(world, watch).any(|(_, it)| it.stopped().is_some())
@@ -158,7 +181,9 @@ fn can_roll_back(world: &World, watch: &Watch, failing: &ServiceName) -> bool {
             && before.is_none_or(|it| it.id != watch.release)
             && service.completed().iter().any(|it| it.id != watch.release)
     });
+    let service = &world.fleet.services[failing];
     let request = Request::Revert(Revert {
+        to: service.proven_release().or(service.rollback_target()).map(|it| it.id.clone()),
         also: others.map(|(name, _)| name.clone()).collect(),
         from: Some(watch.release.clone()),
         ..Revert::default()

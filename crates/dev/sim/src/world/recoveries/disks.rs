@@ -52,6 +52,10 @@ impl World {
             }
         }
 
+        if !self.recoveries.removal.is_for_other_application {
+            enrolment.kept_data.clone_from(&node.checkpoints.kept_data);
+        }
+
         let level = self.adoption_level(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
         let awaits_adoption = !enrolment.holdings.is_empty()

@@ -1,5 +1,6 @@
 //! `--recoveries`: the log is lost, and a new cluster begins on the hosts' disks.
 
+mod completion;
 mod disks;
 mod operator;
 mod removal;
@@ -30,6 +31,7 @@ const CASES: &[&str] = &[
     "choose a disk",
     "choose the log",
     "exclude a disk",
+    "complete recovery",
     "removal",
     "reuse by the same application",
     "reuse by another application",
@@ -40,9 +42,11 @@ pub(crate) const NAMES: Names = &[(Group::Recovery, CASES), (Group::Exception, E
 pub(crate) struct Recoveries {
     /// The number of clusters before the current one.
     pub(crate) lost_clusters: u32,
-    /// A log was lost, or a service has left its hosts. This ends the checks that need an unbroken
-    /// history.
+    /// A log was lost, or a service has left its hosts. From then on, the checks of the database and
+    /// of quarantines follow the facts that hosts have saved.
     pub(crate) has_gap: bool,
+    /// The log does not yet know what the surviving disks know.
+    pub(crate) is_incomplete: bool,
     /// The changes that were under way when a log was lost, or their service left its hosts.
     pub(crate) interrupted: Vec<Fence>,
     /// An earlier state, and its cluster.
@@ -117,6 +121,7 @@ impl World {
         self.trace(|| "the log is copied".to_owned());
         self.recoveries.copy = Some((self.cluster(), self.fleet.clone()));
         self.update_facts(|facts, _| facts.on_copy());
+        self.copy_checks();
     }
 
     fn lose_log(&mut self, loss: Loss) {
@@ -236,6 +241,7 @@ impl World {
         self.schedule_choice();
         self.recoveries.has_gap = true;
         self.update_facts(|facts, world| facts.on_new_cluster(world, origin));
+        self.rewind_checks(origin);
         self.record_lost_grants(0..self.services.len());
         self.secrets.revoked.clear();
         let now = self.true_wall();

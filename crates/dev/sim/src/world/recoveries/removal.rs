@@ -20,7 +20,8 @@ const STEP_INTERVAL_MS: u64 = 2000;
 #[derive(Default)]
 pub(super) struct Progress {
     next: Step,
-    is_for_other_application: bool,
+    /// The removal then deletes the data.
+    pub(super) is_for_other_application: bool,
     /// The number of clusters before the one in which the service left its hosts.
     cluster: u32,
 }

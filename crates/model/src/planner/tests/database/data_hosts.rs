@@ -5,6 +5,7 @@ use super::{
     recovery::recover,
     *,
 };
+use crate::fleet::{LEVEL_6, LEVEL_7};
 
 fn with_data(id: &str, mode: &str) -> Release {
     let keys = serde_json::json!({ "data": format!("{mode:?}") });
@@ -72,6 +73,39 @@ fn exclusive_service_stops_to_migrate_and_ignores_a_silent_standby() {
     let actions = fixture.submit(WEB, push(with_data("m", "exclusive")));
     assert_eq!(actions, "h1 stops, h1 bin/migrate, h1 m");
     assert_eq!(fixture.harness.holds, []);
+}
+
+#[test]
+fn downtime_follows_the_release_that_the_host_runs() {
+    for (level, expected) in [(LEVEL_6, false), (LEVEL_7, true)] {
+        let mut fixture = standby();
+        fixture.submit(WEB, push(with_data("c", "one-host")));
+        fixture.harness.fleet.level = level;
+        // As after a rollout that was replaced before it completed.
+        let report = Report::CurrentRelease { release: Some(with_data("b", "exclusive")) };
+        fixture.harness.apply(Mutation::Report { host: h(1), service: name(WEB), report });
+        assert_eq!(gets_downtime(&mut fixture, with_data("m", "one-host")), expected);
+    }
+}
+
+#[test]
+fn replaced_exclusive_push_causes_no_downtime() {
+    for (level, expected) in [(LEVEL_6, true), (LEVEL_7, false)] {
+        let mut fixture = standby();
+        fixture.submit(WEB, push(with_data("c", "one-host")));
+        fixture.harness.fleet.level = level;
+        gets_downtime(&mut fixture, with_data("d", "one-host"));
+        gets_downtime(&mut fixture, with_data("e", "exclusive"));
+        assert_eq!(gets_downtime(&mut fixture, with_data("m", "one-host")), expected);
+    }
+}
+
+/// Pushes the release, without letting the planner run.
+fn gets_downtime(fixture: &mut Fixture, release: Release) -> bool {
+    let by = Operator::new("ann", "");
+    fixture.harness.apply(Mutation::Request { service: name(WEB), by, request: push(release) });
+    let rollouts = fixture.harness.fleet.services[&name(WEB)].rollouts();
+    rollouts.values().next_back().unwrap().downtime.requested
 }
 
 #[test]

@@ -118,6 +118,7 @@ fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
         migrated: Default::default(),
         migrated_before: Default::default(),
         holdings: Default::default(),
+        kept_data: Default::default(),
         system: None,
     }
 }

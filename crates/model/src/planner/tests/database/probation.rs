@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::{recovery::recover, *};
 use crate::{
+    fleet::LEVEL_6,
     host::Symptom,
     planner::{Sightings, tests::harness::SILENT_AFTER},
     policy::{ContractAfter, OnFailure},
@@ -28,6 +29,10 @@ fn on_probation() -> Fixture {
 }
 
 fn crash(fixture: &mut Fixture, hosts: &[u32]) -> String {
+    report_symptom(fixture, hosts, Some(Symptom::CrashLoop))
+}
+
+fn report_symptom(fixture: &mut Fixture, hosts: &[u32], symptom: Option<Symptom>) -> String {
     for host in hosts.iter().copied().map(h) {
         let (service, record) =
             fixture.harness.fleet.hosts[&host].services.first_key_value().unwrap();
@@ -37,7 +42,7 @@ fn crash(fixture: &mut Fixture, hosts: &[u32]) -> String {
             "since": Duration::ZERO,
             "availability": Availability::In,
             "restarts": 3,
-            "health": { "instances": [], "symptom": Symptom::CrashLoop },
+            "health": { "instances": [], "symptom": symptom },
             "staged": [],
             "unanswered": 0,
         });
@@ -163,9 +168,16 @@ fn new_leader_resumes_the_timer() {
 }
 
 #[test]
-fn later_rollout_or_recovery_ends_it() {
+fn recovery_or_policy_ends_it_as_do_rollouts_at_level_6() {
     let mut restarted = on_probation();
-    restarted.submit(WORKER, Request::Restart);
+    restarted.harness.fleet.level = LEVEL_6;
+    let by = Operator::new("ann", "");
+    restarted.harness.apply(Mutation::Request {
+        service: name(WORKER),
+        by,
+        request: Request::Restart,
+    });
+    restarted.run();
     let mut recovered = on_probation();
     recover(&mut recovered);
     let mut turned_off = on_probation();
@@ -206,7 +218,7 @@ fn secrets_of_the_release_need_an_operator() {
     assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Secrets);
 
     fixture.submit(WEB, push(plain_release("d")));
-    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::FailedTarget);
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Secrets);
 }
 
 #[test]
@@ -225,7 +237,9 @@ fn contract_waits_for_a_pass_or_an_operator() {
 
     let mut fixture = waiting();
     assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Policy);
-    assert_eq!(fixture.wait(300), "");
+    report_symptom(&mut fixture, &[1, 2], None);
+    assert_eq!(fixture.wait(301), "");
+    assert!(fixture.service(WEB).retrial().is_none());
     assert_eq!(fixture.submit(WEB, Request::Restart), "h1 c, h2 c");
     assert_eq!(fixture.submit(WORKER, Request::Restart), "h3 c");
     assert_eq!(fixture.submit(WEB, Request::Contract), "h1 bin/contract");
@@ -300,9 +314,122 @@ fn release_that_outlasts_an_outage_is_not_skipped_later() {
     crash(&mut fixture, &[1, 2]);
     fixture.failing_action = "";
 
+    let c = plain_release("c");
+    wait_with_reports(&mut fixture, Duration::from_secs(400));
+    assert!(fixture.service(WEB).has_failed_probation(&c), "it still crashes");
+
+    report_symptom(&mut fixture, &[1, 2], None);
+    wait_with_reports(&mut fixture, Duration::from_secs(299));
+    assert!(fixture.service(WEB).has_failed_probation(&c));
+    wait_with_reports(&mut fixture, Duration::from_secs(2));
     fixture.submit(WEB, push_with(plain_release("d"), &[WORKER], false));
-    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::FailedTarget);
-    assert_eq!(fixture.submit(WEB, Request::Revert(rollback())), "h1 c, h2 c, h3 c");
+    assert_eq!(crash(&mut fixture, &[1, 2]), "h1 c, h2 c, h3 c");
+}
+
+#[test]
+fn rollback_skips_replaced_releases_and_hosts_keep_its_target() {
+    let mut fixture = on_probation();
+    for id in ["d", "e", "f"] {
+        fixture.submit(WEB, push_with(plain_release(id), &[WORKER], false));
+        let assignment = fixture.harness.fleet.assignment(&h(1));
+        assert!(assignment.services[&name(WEB)].keep.contains(&plain_release("b").id));
+    }
+    assert_eq!(crash(&mut fixture, &[1, 2]), "h1 b, h2 b, h3 b");
+    assert_eq!(fixture.submit(WEB, Request::Revert(rollback())), "");
+}
+
+#[test]
+fn checks_cover_the_skipped_releases() {
+    let mut fixture = with_probation(|_| ());
+    fixture.submit(WEB, push_with(plain_release("m"), &[WORKER], true));
+    let (push, _) = fixture.service(WEB).running_probation().unwrap();
+    assert!(push.warnings.contains(&Warning::NoRollbackAfterDowntime { service: name(WEB) }));
+
+    fixture.submit(WEB, push_with(plain_release("d"), &[WORKER], false));
+    let (push, _) = fixture.service(WEB).running_probation().unwrap();
+    assert!(push.warnings.contains(&Warning::NoRollbackPastCurrent { service: name(WEB) }));
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Downtime);
+}
+
+#[test]
+fn restart_pauses_it_and_a_failed_push_does_not_end_it() {
+    let mut fixture = on_probation();
+    fixture.hanging_action = "h3 c";
+    fixture.submit(WORKER, Request::Restart);
+    wait_with_reports(&mut fixture, Duration::from_secs(400));
+    fixture.hanging_action = "";
+    fixture.run();
+
+    fixture.failing_action = "h1 d";
+    fixture.submit(WEB, push(plain_release("d")));
+    assert_eq!(crash(&mut fixture, &[1, 2]), "h1 b, h2 b, h3 b");
+    assert_eq!(fixture.submit(WEB, Request::Revert(rollback())), "");
+}
+
+#[test]
+fn stop_pauses_it() {
+    let mut fixture = on_probation();
+    fixture.submit(WEB, Request::Stop);
+    wait_with_reports(&mut fixture, Duration::from_secs(400));
+    fixture.submit(WEB, Request::Start);
+    assert_eq!(*state(&fixture), ProbationState::Running);
+
+    wait_with_reports(&mut fixture, Duration::from_secs(301));
+    assert_eq!(*state(&fixture), ProbationState::Passed);
+}
+
+#[test]
+fn verdict_waits_for_a_fix_unless_that_is_held() {
+    let mut fixture = on_probation();
+    fixture.hanging_action = "h1 d";
+    fixture.submit(WEB, push_with(plain_release("d"), &[WORKER], false));
+    crash(&mut fixture, &[1, 2]);
+    assert_eq!(*state(&fixture), ProbationState::Running);
+
+    fixture.submit(WEB, Request::Pause);
+    assert!(matches!(state(&fixture), ProbationState::RolledBack { .. }), "{:?}", state(&fixture));
+}
+
+#[test]
+fn time_does_not_count_while_the_verdict_waits() {
+    let mut fixture = on_probation();
+    fixture.hanging_action = "h1 bin/migrate";
+    fixture.submit(WEB, push_with(plain_release("m"), &[WORKER], false));
+    crash(&mut fixture, &[1, 2]);
+    wait_with_reports(&mut fixture, Duration::from_secs(310));
+    report_symptom(&mut fixture, &[1, 2], None);
+    assert_eq!(*state(&fixture), ProbationState::Running);
+}
+
+#[test]
+fn end_waits_for_an_answer() {
+    let mut fixture = on_probation();
+    fixture.harness.sightings.unanswered.extend([1, 2].map(|host| (name(WEB), h(host))));
+    wait_with_reports(&mut fixture, Duration::from_secs(310));
+    assert_eq!(*state(&fixture), ProbationState::Running);
+    report_symptom(&mut fixture, &[1], None);
+    assert_eq!(*state(&fixture), ProbationState::Passed);
+}
+
+#[test]
+fn retrial_of_a_partner_proves_nothing() {
+    let mut fixture = on_probation();
+    fixture.submit(WEB, push(plain_release("d")));
+    wait_with_reports(&mut fixture, Duration::from_secs(310));
+    assert!(fixture.service(WORKER).retrial().is_none());
+    assert_eq!(fixture.service(WEB).proven_release(), Some(&plain_release("b")));
+}
+
+#[test]
+fn secrets_that_change_later_need_an_operator() {
+    let mut fixture = on_probation();
+    let grant = SecretsGrant { future_hosts: true, ..Default::default() };
+    fixture.submit(WEB, Request::GrantSecrets(grant));
+    let set = Some((1_u128.into(), ["KEY".to_owned()].into()));
+    fixture.submit(WEB, Request::ChangeSecrets(SecretsChange { set, ..Default::default() }));
+    let restart = fixture.service(WEB).rollouts().values().next_back().unwrap();
+    assert!(restart.warnings.contains(&Warning::SecretsOnProbation { service: name(WEB) }));
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Secrets);
 }
 
 fn report_out(fixture: &mut Fixture, host: u32) {

@@ -300,7 +300,7 @@ fn existing_site_needs_fast_option_to_switch() {
 #[test]
 fn site_without_features_changes_only_on_request() {
     let mut fleet = with_caddy(Fleet::running(2), "2.6.2");
-    fleet.apply_with(&format!("{SHOP} --disable compress,access-log"));
+    fleet.apply_with(&format!("{SHOP} --disable hold --disable compress,access-log"));
     let plain = site(&fleet).to_owned();
     assert!(
         !plain.contains("features"),
@@ -342,6 +342,8 @@ fn contradictory_features_are_refused() {
 #[test]
 fn retry_matchers_wait_for_a_reload_or_a_hold() {
     let mut fleet = fleet_with_site(2, "2.6.2");
+    assert_eq!(site(&fleet).matches("lb_retry_match").count(), 1, "a new site has a hold");
+    fleet.apply_with("--service web --disable hold");
     let current = site(&fleet).to_owned();
     let matchers = current.find("lb_retry_match").unwrap()..current.find("transport http").unwrap();
     fleet.hosts[0].facts.caddy.files.get_mut("web.caddy").unwrap().replace_range(matchers, "");
@@ -357,6 +359,7 @@ fn retry_matchers_wait_for_a_reload_or_a_hold() {
 #[test]
 fn hold_returns_after_an_older_setup_drops_it() {
     let mut fleet = fleet_with_site(2, "2.6.2");
+    fleet.apply_with("--service web --disable hold");
     let without_hold = fleet.hosts[0].facts.caddy.files.clone();
     fleet.apply_with("--service web --hold 90s");
     fleet.hosts[0].facts.caddy.files = without_hold;

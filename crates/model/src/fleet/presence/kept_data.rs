@@ -1,0 +1,165 @@
+//! Protects the data of a removed service through the loss of the log (fleet level 7).
+//!
+//! A removal deletes the service's checkpoint. In its place, a host that has kept data saves this
+//! record, and offers it at each enrolment.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    ApplicationName, Fence, HostId, ReleaseId, ServiceName,
+    fleet::{
+        Fleet, Migrations, Operator, Removal, RemovalState, Service, Summary, Trail,
+        context::{EventWriter, ServiceContext},
+        since,
+    },
+};
+
+/// The part of a removed service's state that protects its data.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct KeptData {
+    owner: Option<ApplicationName>,
+    /// Has only the database's state, the quarantines and the milestone.
+    summary: Arc<Summary>,
+    /// The migrations of the releases in the service's history.
+    migrations: BTreeMap<ReleaseId, Arc<Migrations>>,
+    /// The earlier records that this one includes.
+    trail: Trail,
+    /// The folders with data. The host fills this in.
+    pub folders: Vec<String>,
+}
+
+impl KeptData {
+    /// An outdated log must not overwrite a record before it has taken it.
+    pub(in crate::fleet) fn replaces(&self, saved: &Self) -> bool {
+        self.trail.knows(&saved.summary)
+    }
+
+    /// Whether a release has completed since, whose checkpoint protects the data.
+    pub(in crate::fleet) fn ends_with(&self, summary: &Summary) -> bool {
+        !summary.completed.is_empty() && summary.milestone() > self.summary.milestone()
+    }
+}
+
+impl Summary {
+    pub(in crate::fleet) fn milestone(&self) -> Option<Fence> {
+        self.safeguards.milestone.map(|milestone| milestone.fence)
+    }
+}
+
+impl Service {
+    pub(in crate::fleet) fn kept_data(&self) -> Option<KeptData> {
+        let has_data = self.data_owner().is_some() || self.is_removed();
+        if !has_data || !self.completed().is_empty() {
+            return None;
+        }
+
+        let mut summary = Summary::default();
+        let trail = self.kept_trail();
+        trail.checkpoint(&mut summary);
+        self.database.checkpoint(&mut summary);
+        self.releases.checkpoint(self, &mut summary);
+        let mut migrations = self.migrations().clone();
+        migrations.retain(|id, _| self.rollouts().is_empty() || self.release(id).is_some());
+        migrations.values_mut().for_each(|record| Arc::make_mut(record).discard_output());
+        Some(KeptData {
+            owner: self.data_owner().cloned(),
+            summary: summary.into(),
+            migrations,
+            trail,
+            folders: Vec::new(),
+        })
+    }
+
+    /// A record does not extend the service's own trail, because it says nothing about releases.
+    fn kept_trail(&self) -> Trail {
+        let mut trail = self.trail.clone();
+        self.presence.kept.iter().for_each(|summary| trail.adopt(summary));
+        trail
+    }
+
+    /// Whether the record is newer than this state. An operator's later decisions must stay.
+    fn lacks(&self, KeptData { summary, .. }: &KeptData) -> bool {
+        let saved_at = summary.safeguards.milestone.map(|milestone| milestone.at);
+        if self.rollouts().values().any(|rollout| Some(rollout.began) > saved_at) {
+            return false;
+        }
+
+        // A checkpoint without a completed release names no owner.
+        let lacks_owner =
+            self.adoption.is_some() && self.completed().is_empty() && self.presence.kept.is_none();
+        lacks_owner || !self.kept_trail().knows(summary)
+    }
+}
+
+impl Fleet {
+    pub(in crate::fleet) fn kept_data(&self) -> BTreeMap<ServiceName, KeptData> {
+        let services = self.services.iter().filter(|_| self.level >= since::KEPT_DATA);
+        services.filter_map(|(name, it)| Some((name.clone(), it.kept_data()?))).collect()
+    }
+
+    pub(in crate::fleet) fn adopt_kept_data(
+        &mut self,
+        host: &HostId,
+        records: &BTreeMap<ServiceName, KeptData>,
+        writer: &mut EventWriter,
+    ) {
+        for (name, kept) in records.iter().filter(|(name, _)| !name.is_system()) {
+            let is_news = self.services.entry(name.clone()).or_default().lacks(kept);
+            if is_news && let Some(fence) = kept.summary.milestone() {
+                self.pass_incarnation(fence.incarnation, writer);
+            }
+
+            let Ok(mut context) = self.context(name, writer) else { continue };
+            if is_news {
+                context.adopt_safeguards(host, kept);
+            }
+            context.record_kept_folders(host, kept);
+        }
+    }
+}
+
+impl ServiceContext<'_> {
+    fn adopt_safeguards(&mut self, host: &HostId, kept: &KeptData) {
+        let KeptData { owner, summary, migrations, trail: _, folders: _ } = kept;
+        self.adopt_kept_database(host, summary, migrations);
+
+        // P6: the log may be from before the removal, and still deploy these.
+        let service = &mut *self.service;
+        let mut summary = Summary::clone(summary);
+        for release in service.last_completed().into_iter().chain(service.open_targets()) {
+            summary.safeguards.quarantine.remove(&release.id);
+        }
+        service.releases.adopt_quarantines(&summary, service.presence.kept.as_deref());
+
+        if service.completed().is_empty() && service.active().is_none() {
+            service.presence.former_owner.clone_from(owner);
+        }
+        service.presence.data_owner.clone_from(owner);
+        service.presence.kept = Some(summary.into());
+        self.touch();
+    }
+
+    /// Lets `status` show the folders, and an operator delete them.
+    fn record_kept_folders(&mut self, host: &HostId, kept: &KeptData) {
+        let is_deployed = !self.service.completed().is_empty() || self.service.active().is_some();
+        if is_deployed || self.service.presence.kept.is_none() || self.host(host).is_ok() {
+            return;
+        }
+
+        let is_declared = self.members().next().is_some();
+        let presence = &mut self.service.presence;
+        if !is_declared && !presence.is_removed {
+            presence.is_removed = true;
+            presence.stopped = Some(Operator::new(host.as_str(), "removed before the recovery"));
+        }
+        if presence.data_owner.is_none() {
+            presence.data_owner.clone_from(&kept.owner);
+        }
+        let state = RemovalState::Done { kept: kept.folders.clone() };
+        let removal = Removal { id: self.writer.revision, deletes_data: false, state };
+        presence.removals.entry(host.clone()).or_insert(removal);
+        self.touch();
+    }
+}
