@@ -176,3 +176,11 @@ resource "aws_autoscaling_lifecycle_hook" "launch" {
   heartbeat_timeout = var.launch_hook.timeout_seconds
   default_result    = "ABANDON"
 }
+
+# Only a warning, so that existing configurations still apply.
+check "launch_hook" {
+  assert {
+    condition     = var.launch_hook != null
+    error_message = "${var.name} has no launch hook, so an instance refresh can replace every working host with one that serves nothing. Set launch_hook = {}, once new hosts get an agent of 0.5.0 or later."
+  }
+}

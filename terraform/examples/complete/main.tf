@@ -109,6 +109,7 @@ module "fleet" {
   vpc_id           = module.network.vpc_id
   subnet_ids       = module.network.subnet_ids
   people           = { admin = { role = "admin", aws = var.admin } }
+  launch_hook      = {}
   unlisted         = "none"
   services         = { web = module.web.fleet }
   readable_objects = ["${aws_s3_bucket.releases.id}/web/*"]

@@ -20,6 +20,8 @@ variables {
       channel            = "s3://releases/web/stable?region=eu-west-1"
     }
   }
+
+  launch_hook = {}
 }
 
 run "with_a_package" {

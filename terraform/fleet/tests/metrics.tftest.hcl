@@ -12,6 +12,8 @@ variables {
     sha256 = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
   }
   services = { web = { config = "[service.web]\nport = 8080", port = 8080, beside = 8180 } }
+
+  launch_hook = {}
 }
 
 run "off_by_default" {

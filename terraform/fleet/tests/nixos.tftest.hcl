@@ -8,6 +8,8 @@ variables {
   subnet_ids = ["subnet-0123456789abcdef0"]
   people     = { ann = { role = "admin", aws = "arn:aws:iam::123456789012:role/Admin" } }
   nixos      = { system = "s3://builds/systems/prod" }
+
+  launch_hook = {}
 }
 
 run "plain_userdata_and_any_image_of_the_year" {

@@ -8,9 +8,17 @@ variables {
   subnet_ids = ["subnet-0123456789abcdef0"]
   people     = { ann = { role = "admin", aws = "arn:aws:iam::123456789012:role/Admin" } }
   package    = { url = "https://releases.example.org/deployinator.deb", sha256 = sha256("") }
+
+  launch_hook = {}
 }
 
 run "all_are_off_by_default" {
+  variables {
+    launch_hook = null
+  }
+
+  expect_failures = [check.launch_hook]
+
   assert {
     condition     = length(aws_autoscaling_lifecycle_hook.launch) == 0 && length(aws_vpc_security_group_ingress_rule.operator_addresses) == 0
     error_message = "There is no launch hook, and no address is admitted."

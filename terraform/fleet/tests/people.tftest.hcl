@@ -11,6 +11,8 @@ variables {
     url    = "https://releases.example.org/deployinator.deb"
     sha256 = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
   }
+
+  launch_hook = {}
 }
 
 run "no_ca_by_default" {

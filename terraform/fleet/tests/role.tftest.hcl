@@ -9,6 +9,8 @@ variables {
   vpc_id     = "vpc-0123456789abcdef0"
   subnet_ids = ["subnet-0123456789abcdef0"]
   people     = { ann = { role = "admin", aws = "arn:aws:iam::123456789012:role/Admin" } }
+
+  launch_hook = {}
 }
 
 run "allows_what_the_guide_says" {

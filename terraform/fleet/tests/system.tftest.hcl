@@ -8,6 +8,8 @@ variables {
   subnet_ids = ["subnet-0123456789abcdef0"]
   people     = { ann = { role = "admin", aws = "arn:aws:iam::123456789012:role/Admin" } }
   package    = { url = "s3://builds/deployinator.deb", sha256 = "0000000000000000000000000000000000000000000000000000000000000000" }
+
+  launch_hook = {}
 }
 
 run "off_by_default" {

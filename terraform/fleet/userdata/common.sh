@@ -96,8 +96,8 @@ fetch() {
     *:RequestTimeTooSkewed) why="the clock of this host is wrong, $(date -u): timedatectl set-ntp true" ;;
     0:403:*) why="answered 403 $code: let this host read it; in S3, its role needs s3:GetObject" ;;
     0:404:*) why="answered 404 $code: there is nothing at this address" ;;
-    0:301:*) why="answered 301 $code: add ?region= with the region of the bucket" ;;
-    0:*) why="answered $answer $code" ;;
+    0:301:* | 0:400:AuthorizationHeaderMalformed) why="answered ${answer#0:} $code: set ?region= to the region of the bucket" ;;
+    0:*) why="answered ${answer#0:} $code" ;;
     35:* | 60:*) why="$error; is the clock of this host right? $(date -u)" ;;
     *) why=$error ;;
     esac

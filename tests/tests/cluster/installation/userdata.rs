@@ -180,6 +180,18 @@ async fn s3_errors_are_reported_and_retried() -> Result<()> {
     )
     .await?;
     host.cloud().clear_faults().await?;
+    // fakeaws ignores the region of a signature, so this gives S3's answer to a wrong one.
+    host.install_program(
+        "curl",
+        r#"#!/bin/sh
+PATH=${PATH#*:}
+[ "$1" = --config ] || exec curl "$@"
+while [ "$1" != --output ]; do shift; done
+echo '<Error><Code>AuthorizationHeaderMalformed</Code></Error>' > "$2"
+printf 400
+"#,
+    )?;
+    host.wait_for_output("answered 400 AuthorizationHeaderMalformed: set ?region=").await?;
     // Sign the request with the wrong secret key.
     host.install_program(
         "curl",
