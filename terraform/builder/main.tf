@@ -94,7 +94,14 @@ resource "terraform_data" "settings" {
   triggers_replace = [local.settings, var.nixos_folder == null ? null : sha256(jsonencode(local.files))]
 }
 
+moved {
+  from = aws_instance.builder
+  to   = aws_instance.builder[0]
+}
+
 resource "aws_instance" "builder" {
+  count = var.runner ? 1 : 0
+
   ami                         = data.aws_ami.nixos.id
   instance_type               = var.instance_type
   subnet_id                   = var.subnet_id

@@ -29,12 +29,20 @@ variable "subnet_id" {
   }
 }
 
+variable "runner" {
+  type        = bool
+  default     = true
+  nullable    = false
+  description = "Set to false to create the cache without the instance. The role and the security group exist either way, so a fleet that admits them needs no change when you add the runner."
+}
+
 variable "organisation" {
   type        = string
-  description = "GitHub organisation that the runner serves. Every workflow on it can sign and publish releases and systems, so use private repositories only."
+  default     = null
+  description = "GitHub organisation that the runner serves; required with a runner. Every workflow on it can sign and publish releases and systems, so use private repositories only."
 
   validation {
-    condition     = can(regex("^[A-Za-z0-9-]+$", var.organisation))
+    condition     = !var.runner || can(regex("^[A-Za-z0-9-]+$", var.organisation))
     error_message = "Give the organisation's name alone, such as acme, without https://github.com/."
   }
 }

@@ -98,7 +98,7 @@ run "its_first_boot" {
   }
 
   assert {
-    condition     = aws_instance.builder.user_data_base64 == base64encode(output.userdata)
+    condition     = aws_instance.builder[0].user_data_base64 == base64encode(output.userdata)
     error_message = "Userdata that fits is not compressed."
   }
 
@@ -192,4 +192,31 @@ run "too_small_to_build_the_cli" {
   }
 
   expect_failures = [aws_instance.builder]
+}
+
+run "a_runner_needs_an_organisation" {
+  command = plan
+
+  variables {
+    organisation = null
+  }
+
+  expect_failures = [var.organisation]
+}
+
+run "a_cache_without_a_runner" {
+  variables {
+    runner       = false
+    organisation = null
+  }
+
+  assert {
+    condition     = length(aws_instance.builder) == 0
+    error_message = "There is no instance."
+  }
+
+  assert {
+    condition     = [output.cache, output.role_arn, output.security_group_id] == [run.a_builder.cache, run.a_builder.role_arn, run.a_builder.security_group_id]
+    error_message = "The outputs for a fleet are the same with and without the runner."
+  }
 }
