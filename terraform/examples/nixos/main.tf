@@ -8,7 +8,7 @@ module "network" {
   name = var.name
 }
 
-# The GitHub Actions runner, and the bucket with its Nix cache.
+# The bucket with the Nix cache and, once you name an organisation, the GitHub Actions runner.
 
 module "builder" {
   source = "../../builder"
@@ -16,10 +16,11 @@ module "builder" {
   name         = "${var.name}-builder"
   vpc_id       = module.network.vpc_id
   subnet_id    = module.network.subnet_ids[0]
+  runner       = var.organisation != null
   organisation = var.organisation
   repository   = var.repository
   public_key   = var.public_key
-  # Names the system that new hosts boot. Releases need no channel, because the job pushes them.
+  # Names the system that new hosts boot. Releases need no channel, because they are pushed.
   channel = "system"
   # The system includes the agent, whose build takes 9 GB of memory.
   instance_type = "m6i.xlarge"
@@ -63,22 +64,25 @@ resource "aws_lb" "this" {
   security_groups = [aws_security_group.balancer.id]
 }
 
-# The services. app/deployinator.toml says how they run, and system/configuration.nix has their accounts.
+# The services. system/configuration.nix has their accounts. The worker runs nothing until a release defines it.
 
 module "web" {
   source = "../../service"
 
   name         = "web"
-  manifest     = true
   user         = "web"
   metadata     = false
   first_policy = file("${path.module}/policies/web.toml")
 
-  vpc_id      = module.network.vpc_id
+  # The hosts get these too, so a release needs no deployinator.toml.
   port        = 8080
   health_path = "/up"
   # A new release starts on the idle port, so no host waits for a drain.
-  beside                           = 8180
+  beside = 8180
+  # A release that fails there is tried alone, so that even the first bad update is rolled back.
+  settings = "beside_fallback = true"
+
+  vpc_id                           = module.network.vpc_id
   listener                         = { load_balancer_arn = aws_lb.this.arn }
   load_balancer_security_group_ids = [aws_security_group.balancer.id]
 }

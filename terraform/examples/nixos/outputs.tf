@@ -27,3 +27,18 @@ output "userdata" {
   description = "The hosts' first-boot script."
   value       = module.fleet.userdata
 }
+
+output "cache" {
+  description = "URL of the Nix cache."
+  value       = module.builder.cache
+}
+
+output "public_key" {
+  description = "The key that hosts trust."
+  value       = module.builder.public_key
+}
+
+output "system_channel" {
+  description = "URL of the object that names the system of new hosts."
+  value       = module.builder.channel
+}

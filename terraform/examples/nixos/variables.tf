@@ -23,13 +23,14 @@ variable "size" {
 
 variable "organisation" {
   type        = string
-  description = "GitHub organisation that has your private copy of this repository."
+  default     = null
+  description = "GitHub organisation that has your private repository. Setting it creates the builder."
 }
 
 variable "repository" {
   type        = string
   default     = null
-  description = "Name of that copy, to keep the organisation's other repositories off the runner."
+  description = "Name of that repository, to keep the organisation's other repositories off the runner."
 }
 
 variable "public_key" {

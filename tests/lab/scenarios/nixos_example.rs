@@ -1,5 +1,6 @@
-//! Follows the guide "NixOS on AWS" with `terraform/examples/nixos`. On a second day, the
-//! builder's timer has run, nixpkgs has a new kernel, and every host is replaced under load.
+//! Runs the commands of the guide "NixOS on AWS" in a new repository. On a second day, the
+//! builder's timer has run, Deployinator and nixpkgs have new releases, and every host is replaced
+//! under load.
 //!
 //! Taken from the example: its Terraform configuration, userdata, NixOS configuration, application,
 //! smoke test, and workflows.
@@ -11,7 +12,9 @@
 mod builder;
 mod commands;
 mod group;
+mod guide;
 mod kernel;
+mod repositories;
 mod terraform;
 
 use std::{
@@ -27,7 +30,7 @@ use tokio::time::sleep;
 
 use self::{
     builder::BuilderConfig,
-    commands::{Engineer, Timing, Workflow},
+    commands::{Engineer, SMOKE_TEST_DEADLINE_SECS, Timing, Workflow},
     group::Group,
     kernel::{BootLoader, IMAGE_KERNEL, NEW_KERNEL},
     terraform::TerraformState,
@@ -39,7 +42,6 @@ use crate::{
 };
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../terraform/examples/nixos");
 /// The object that names the hosts' system.
 const SYSTEM_CHANNEL: &str = "s3://releases/system";
 /// How long the load balancer takes to admit a new target.
@@ -54,60 +56,42 @@ async fn example_deploys_and_survives_host_replacement() -> Result<()> {
 }
 
 async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
-    let terraform = TerraformState::apply(lab).await?;
-    let target_group = terraform.target_group()?;
-    lab.cloud.put_group(WEB, &target_group).await?;
-    lab.cloud
-        .allow(Some(&terraform.host_permissions()?.iter().map(String::as_str).collect::<Vec<_>>()))
-        .await?;
-    lab.cloud.put_object("releases", "public-key", Vec::new()).await.context("create a bucket")?;
-
     commands::install(lab)?;
-    let builder = BuilderConfig::evaluate(lab).await?;
-    let workflow = Workflow::new(lab, &builder).await?;
-    let programs = userdata::create_package_dir(lab, "0.1.0")?;
-    builder::lock_nixpkgs(lab, &programs, IMAGE_KERNEL).await?;
-    let too_early = format!("{:?}", workflow.find_cli(lab, lab.dir()).await);
-    ensure!(too_early.contains("Has the workflow 'system' run?"), "{too_early}");
-    workflow.publish_system(lab).await?;
-    let first = build(lab, "1.0.0", false)?;
-    let update = build(lab, "1.0.1", false)?;
-    let good = build(lab, "1.1.0", false)?;
-    let bad = build(lab, "1.1.1", true)?;
-    let last = build(lab, "1.2.0", false)?;
-
-    // The launch hook completes without a release.
-    let group = Group::create(lab, &terraform).await?;
-    group.wait_for_capacity(lab).await?;
-    for host in 0..lab.hosts.len() {
-        kernel::assert_boots(lab, host, &[IMAGE_KERNEL]).await?;
-    }
+    terraform::write_mocks(lab).await?;
     let engineer = Engineer::sign_in(lab).await?;
-    for line in [
-        "deployinator fleets add shop --agent ec2-public:shop --tls aws",
-        "deployinator --fleet shop secrets grant --future-hosts --service web --service worker",
-        "echo made-up | deployinator --fleet shop secrets set SECRET_KEY_BASE --service web --service worker",
-    ] {
-        engineer.run(lab, line).await?;
-    }
-    workflow.deploy(lab, &first).await?;
-    assert_version(lab, &engineer, &group, "1.0.0").await?;
+    let programs = userdata::create_package_dir(lab, "0.1.0")?;
+    let nixpkgs = repositories::nixpkgs(lab, &programs, IMAGE_KERNEL)?;
+    repositories::create(lab, &engineer, &nixpkgs).await?;
 
-    lab.cloud.reset(WEB).await?;
-    let load = start_load(lab);
-    let timing = workflow.deploy(lab, &update).await?;
+    let group = create_fleet(lab, &engineer).await?;
+    let target_group = TerraformState::read(lab)?.target_group()?;
+    let first_load = deploy_hello(lab, &engineer).await?;
+
+    let builder = BuilderConfig::evaluate(lab).await?;
+    let first = build(lab, "1.0.0", false)?;
+    let (workflow, timing) = deploy_from_github(lab, &engineer, &builder, &first).await?;
     print_time("first update", &group, &target_group, &timing);
-    assert_version(lab, &engineer, &group, "1.0.1").await?;
+    assert_version(lab, &engineer, &group, "1.0.0").await?;
+    let load = start_load(lab, 4);
+    assert_no_failures("hello", first_load).await?;
 
     // The smoke test uploads its releases, so they are in no cache.
-    let smoke_test = engineer.start_smoke_test(lab, &terraform, &good, &bad)?;
+    let [smoke_test] = guide::blocks("Run the smoke test")?;
+    let smoke_test = format!(
+        "{} --yes --deadline {SMOKE_TEST_DEADLINE_SECS} --good {} --bad {}",
+        smoke_test.trim(),
+        build(lab, "1.1.0", false)?,
+        build(lab, "1.1.1", true)?
+    );
+    let smoke_test = engineer.start(lab, &smoke_test);
     let report = group.maintain_during(lab, smoke_test).await?;
     report.lines().for_each(|line| println!("figures: smoke test: {line}"));
     group.wait_for_capacity(lab).await?;
 
-    // The second day. The commit with the new lock file is deployed before `system` has built it.
+    // The second day. The commit with the new pins is deployed before `system` has built it.
     builder.assert_warm_after_the_night(lab, &first).await?;
-    builder::lock_nixpkgs(lab, &programs, NEW_KERNEL).await?;
+    move_pins(lab, &engineer, &repositories::nixpkgs(lab, &programs, NEW_KERNEL)?).await?;
+    let last = build(lab, "1.2.0", false)?;
     let timing = workflow.deploy(lab, &last).await?;
     print_time("later update", &group, &target_group, &timing);
 
@@ -125,11 +109,116 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
         .await?;
     assert_version(lab, &engineer, &group, "1.1.0").await?;
 
-    let totals = load.stop().await;
-    println!("figures: NixOS example: {} requests, {} failed", totals.requests, totals.failed);
-    ensure!(totals.requests > 0 && totals.failed == 0, "{totals:?}");
+    assert_no_failures("shop", load).await?;
     let counters = lab.cloud.counters(WEB).await?;
     ensure!(counters.failed() == 0, "the load balancer saw failures: {counters:?}");
+    Ok(())
+}
+
+async fn create_fleet(lab: &mut Lab, engineer: &Engineer) -> Result<Group> {
+    let [copy, install, apply, publish] = guide::blocks("Create the fleet")?;
+    for block in [&copy.replace("URL", &repositories::upstream(lab)), install, apply] {
+        engineer.run(lab, block).await?;
+    }
+
+    // `init.sh` can be repeated, and overwrites no edit.
+    let init = copy.lines().last().context("missing init.sh")?;
+    let script = format!(
+        "{init}
+        echo '# Mine.' >> main.tf
+        if {init}; then exit 1; fi
+        grep '# Mine.' main.tf"
+    );
+    engineer.run(lab, &script).await?;
+
+    let terraform = TerraformState::read(lab)?;
+    let permissions = terraform.host_permissions()?;
+    lab.cloud.put_group(WEB, &terraform.target_group()?).await?;
+    lab.cloud.allow(Some(&permissions.iter().map(String::as_str).collect::<Vec<_>>())).await?;
+    lab.cloud.put_object("releases", "public-key", Vec::new()).await.context("create a bucket")?;
+
+    // Hosts boot before their system is published, and complete the launch hook without a release.
+    let group = Group::create(lab, &terraform).await?;
+    let publication = engineer.start(lab, publish);
+    group.maintain_during(lab, publication).await?;
+    group.wait_for_capacity(lab).await?;
+    for host in 0..lab.hosts.len() {
+        kernel::assert_boots(lab, host, &[IMAGE_KERNEL]).await?;
+    }
+    Ok(group)
+}
+
+/// Deploys the first release and a bad one. Returns the load that has run since the first.
+async fn deploy_hello(lab: &Lab, engineer: &Engineer) -> Result<Load> {
+    let [deploy, visit] = guide::blocks("Deploy")?;
+    println!("{}", engineer.run(lab, &format!("exec 2>&1; {deploy}")).await?);
+    sleep(PROPAGATION).await;
+    let page = engineer.run(lab, visit).await?;
+    ensure!(page == "hello\n", "the site answers {page:?}");
+
+    // BusyBox's server takes no POST.
+    lab.cloud.reset(WEB).await?;
+    let load = start_load(lab, 1);
+    let [bad_release] = guide::blocks("Try a bad release")?;
+    let output = engineer.run(lab, &format!("{} 2>&1 || echo exit $?", bad_release.trim())).await?;
+    println!("{output}");
+    ensure!(output.ends_with("exit 1\n"), "the first bad update should roll back");
+    engineer.run(lab, "deployinator --fleet shop status --check").await?;
+    Ok(load)
+}
+
+async fn deploy_from_github(
+    lab: &Lab,
+    engineer: &Engineer,
+    builder: &BuilderConfig,
+    release: &str,
+) -> Result<(Workflow, Timing)> {
+    let [create_builder, set_secret, add_workflows, watch] = guide::blocks("Deploy from GitHub")?;
+    let userdata = TerraformState::read(lab)?.userdata()?;
+    engineer.run(lab, create_builder).await?;
+    ensure!(TerraformState::read(lab)?.userdata()? == userdata, "the hosts' settings changed");
+
+    let too_early =
+        "echo made-up | deployinator --fleet shop secrets set EARLY --service worker 2>&1";
+    let warning = engineer.run(lab, too_early).await?;
+    ensure!(warning.contains("secrets grant --future-hosts --service worker"), "{warning}");
+    println!("{}", engineer.run(lab, &format!("exec 2>&1; {set_secret}")).await?);
+
+    engineer.run(lab, add_workflows).await?;
+    let watcher = engineer.start(lab, watch);
+    let workflow = Workflow::new(lab, builder).await?;
+    let timing = workflow.deploy(lab, release).await?;
+    watcher.await??;
+    Ok((workflow, timing))
+}
+
+/// Upgrades Deployinator and the system's nixpkgs, and pushes both commits.
+async fn move_pins(lab: &Lab, engineer: &Engineer, nixpkgs: &str) -> Result<()> {
+    let change = "# From the next release.";
+    let commit = repositories::release_upstream(lab, engineer, change).await?;
+    let [upgrade] = guide::blocks("Upgrade Deployinator")?;
+    let upgrade = upgrade.replace("COMMIT", &commit);
+    let (checkout, rest) = upgrade.split_at(upgrade.find("git add").context("missing git add")?);
+    let refusal = engineer.run(lab, &format!("{checkout}! ./publish.sh system 2>&1")).await?;
+    ensure!(refusal.contains("differs from its pin"), "{refusal}");
+    engineer.run(lab, rest).await?;
+    ensure!(TerraformState::read(lab)?.userdata()?.contains(change), "Terraform ignores the pin");
+
+    let script = format!(
+        "nix flake lock ./system --override-input nixpkgs {nixpkgs}
+        git commit --all --message 'Update nixpkgs'
+        git push origin HEAD:main"
+    );
+    engineer.run(lab, &script).await.map(drop)
+}
+
+async fn assert_no_failures(application: &str, load: Load) -> Result<()> {
+    let totals = load.stop().await;
+    println!(
+        "figures: NixOS example, {application}: {} requests, {} failed",
+        totals.requests, totals.failed
+    );
+    ensure!(totals.requests > 0 && totals.failed == 0, "{totals:?}");
     Ok(())
 }
 
@@ -158,10 +247,10 @@ fn build(lab: &Lab, version: &str, is_broken: bool) -> Result<String> {
         .nix_build(&format!("{expression} --argstr version {version} --arg broken {is_broken}"))
 }
 
-/// GET and POST requests. The application has no slow routes.
-fn start_load(lab: &Lab) -> Load {
+/// Every second worker sends POST requests. The applications have no slow routes.
+fn start_load(lab: &Lab, short_workers: usize) -> Load {
     Load::start(LoadOptions {
-        short_workers: 4,
+        short_workers,
         long_workers: 0,
         upload_workers: 0,
         think_time: Duration::from_millis(50),

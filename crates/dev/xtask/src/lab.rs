@@ -41,7 +41,7 @@ const WITH_CADDY: [&str; 6] =
 /// The scenario whose hosts run Debian 13.
 const TUTORIAL: &str = "tutorial::";
 /// The time limit of a scenario; four times that with `--full`.
-const TIME_LIMIT: Duration = Duration::from_secs(20 * 60);
+const TIME_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// The default concurrency. Scenarios mostly wait, so two cores can run three.
 const JOBS: NonZeroUsize = NonZeroUsize::new(3).unwrap();
 /// The prefix of output lines with measurements.

@@ -1,7 +1,10 @@
 # Every host runs this system. Terraform's userdata adds the fleet's settings as /etc/deployinator/20-fleet.toml.
 { modulesPath, pkgs, ... }:
 let
-  deployinator = ../../../../nixos;
+  source = ../../../../nixos;
+  deployinator =
+    if builtins.pathExists source then source
+    else throw "Deployinator is missing. To include the submodule, name this flake './system?submodules=1'.";
 in
 {
   imports = [
@@ -19,6 +22,9 @@ in
   users.users.web = { isSystemUser = true; group = "web"; };
   users.users.worker = { isSystemUser = true; group = "worker"; };
   users.groups = { web = { }; worker = { }; };
+
+  # A build can reach the instance's credentials, which `metadata = false` hides from the services.
+  nix.settings.allowed-users = [ "root" ];
 
   # The security group filters, and Terraform keeps its ports in step with the services.
   networking.firewall.enable = false;

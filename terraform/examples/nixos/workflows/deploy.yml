@@ -17,11 +17,13 @@ jobs:
     runs-on: [self-hosted, shop-builder]
     steps:
       - uses: actions/checkout@v5
+        with:
+          submodules: true
       # It comes from the published system. Building it from this commit could take longer than the deploy.
       - name: Put the CLI on the PATH
         run: |
           published=$(aws s3 cp "${BUILDER_CHANNEL:?is not set: replace the builder}" -) ||
-            { echo "::error::Cannot read the published system. Has the workflow 'system' run?"; exit 1; }
+            { echo "::error::Cannot read the published system. Run the workflow 'system'."; exit 1; }
           nix-store --realise "$(jq --raw-output .path <<< "$published")" --add-root "$RUNNER_TEMP/system"
           dirname "$(readlink -f "$RUNNER_TEMP/system/sw/bin/deployinator")" >> "$GITHUB_PATH"
       - name: Build

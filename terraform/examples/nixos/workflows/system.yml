@@ -13,5 +13,7 @@ jobs:
     runs-on: [self-hosted, shop-builder]
     steps:
       - uses: actions/checkout@v5
+        with:
+          submodules: true
       - run: nix build --no-update-lock-file ./terraform/examples/nixos/system
       - run: deployinator-publish ./result

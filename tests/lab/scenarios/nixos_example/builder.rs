@@ -1,10 +1,6 @@
-//! Applies the settings of Terraform's builder to the lab's Nix store, and locks the system's flake
-//! to a stand-in for nixpkgs.
+//! Applies the settings of Terraform's builder to the lab's Nix store.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::fs;
 
 use anyhow::{Context, Result};
 use fakeaws::Settings;
@@ -12,8 +8,6 @@ use serde_json::{Value, json};
 
 use super::{ROOT, SYSTEM_CHANNEL, commands::run_ok};
 use crate::{builder::NIX_CONFIG, fleet::Lab, scenarios::userdata};
-
-const NIXPKGS_FLAKE: &str = include_str!("nixpkgs.nix");
 
 /// The NixOS configuration that the builder's userdata writes.
 pub(super) struct BuilderConfig {
@@ -102,32 +96,6 @@ impl BuilderConfig {
 /// Deletes everything that has no root, as a short disk may.
 pub(super) async fn collect_garbage(lab: &Lab) -> Result<()> {
     run(lab, "nix-store --gc").await.map(drop)
-}
-
-/// The user's copy of the repository.
-pub(super) fn checkout(lab: &Lab) -> PathBuf {
-    lab.dir().join("repository")
-}
-
-/// Commits a `system/flake.lock` whose nixpkgs has this kernel.
-pub(super) async fn lock_nixpkgs(lab: &Lab, programs: &Path, kernel: &str) -> Result<()> {
-    let nixpkgs = tempfile::tempdir_in(lab.dir())?.keep();
-    let flake = NIXPKGS_FLAKE.replace("@PROGRAMS@", &programs.display().to_string());
-    fs::write(nixpkgs.join("flake.nix"), flake.replace("@KERNEL@", kernel))?;
-    fs::create_dir(nixpkgs.join("virtualisation"))?;
-    fs::write(nixpkgs.join("virtualisation/amazon-image.nix"), "{ }")?;
-
-    let script = format!(
-        "cd {checkout}
-        cp nixos/tests/* {nixpkgs}
-        git init --quiet
-        git add nixos terraform
-        nix --extra-experimental-features flakes flake lock ./terraform/examples/nixos/system --override-input nixpkgs path:{nixpkgs}
-        git -c user.name=Ann -c user.email=ann@example.com commit --all --message 'Pin nixpkgs'",
-        checkout = checkout(lab).display(),
-        nixpkgs = nixpkgs.display()
-    );
-    run(lab, &script).await.map(drop)
 }
 
 async fn run(lab: &Lab, script: &str) -> Result<String> {

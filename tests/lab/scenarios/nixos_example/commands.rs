@@ -4,26 +4,28 @@
 use std::{
     env, fs,
     os::unix::fs::{PermissionsExt as _, symlink},
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
-use demo::programs::Programs;
 use fakeaws::{AccessKey, NewKey, Settings};
+use tempfile::TempDir;
 use tokio::{process::Command, task::JoinHandle, time::timeout};
 
-use super::{
-    EXAMPLE, ROOT, SYSTEM_CHANNEL,
-    builder::{BuilderConfig, checkout},
-    terraform::TerraformState,
+use super::{ROOT, SYSTEM_CHANNEL, builder::BuilderConfig, repositories};
+use crate::{
+    builder::NIX_CONFIG,
+    fleet::{ENGINEER, Lab},
 };
-use crate::fleet::{ENGINEER, Lab};
 
 /// Longer than the timeouts of the workflow and the smoke test, so that their more detailed errors
 /// are reported first.
 const TIMEOUT: Duration = Duration::from_secs(660);
-const SMOKE_TEST_DEADLINE_SECS: u64 = 600;
+pub(super) const SMOKE_TEST_DEADLINE_SECS: u64 = 600;
+/// By default, git refuses a submodule that is on this machine.
+const GIT_CONFIG: &str =
+    "[user]\nname = Ann\nemail = ann@example.com\n[protocol \"file\"]\nallow = always\n";
 
 /// Installs the programs that the builder and an engineer have on their `PATH`.
 pub(super) fn install(lab: &Lab) -> Result<()> {
@@ -34,10 +36,16 @@ pub(super) fn install(lab: &Lab) -> Result<()> {
         lab.cache.url,
         lab.builder.secret_key_file().display()
     );
-    // Debian's AWS CLI ignores AWS_ENDPOINT_URL.
-    let aws = format!("exec /usr/bin/aws --endpoint-url {}", lab.api_url());
-    for (name, line) in [("deployinator-publish", publish), ("aws", aws)] {
-        fs::write(bin.join(name), format!("#!/bin/sh\n{line} \"$@\"\n"))?;
+    // Debian's AWS CLI ignores AWS_ENDPOINT_URL. Only a real builder would read the parameters.
+    let aws =
+        format!("[ \"$2\" = put-parameter ] || exec /usr/bin/aws --endpoint-url {}", lab.api_url());
+    let wrapper = |line: String| format!("#!/bin/sh\n{line} \"$@\"\n");
+    for (name, script) in [
+        ("deployinator-publish", wrapper(publish)),
+        ("aws", wrapper(aws)),
+        ("terraform", include_str!("terraform.sh").to_owned()),
+    ] {
+        fs::write(bin.join(name), script)?;
         fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755))?;
     }
     Ok(())
@@ -49,32 +57,32 @@ pub(super) struct Engineer(Account);
 impl Engineer {
     pub(super) async fn sign_in(lab: &Lab) -> Result<Self> {
         let account = Account::create(lab, &NewKey::user(ENGINEER)).await?;
-        let bin = lab.dir().join("home").join(ENGINEER).join("bin");
-        fs::create_dir(&bin)?;
-        symlink(Programs::find()?.cli, bin.join("deployinator"))?;
+        // The mock of the builder has this key, so `init.sh` must find it.
+        fs::copy(lab.builder.secret_key_file(), account.home(lab).join("shop.key"))?;
         Ok(Self(account))
     }
 
-    /// Runs a shell command that must succeed, and returns its standard output.
-    pub(super) async fn run(&self, lab: &Lab, line: &str) -> Result<String> {
-        run_ok(self.0.command(lab, line), line).await
+    /// Runs shell commands that must succeed, and returns their standard output.
+    pub(super) async fn run(&self, lab: &Lab, script: &str) -> Result<String> {
+        self.start(lab, script).await?
     }
 
-    pub(super) fn start_smoke_test(
-        &self,
-        lab: &Lab,
-        terraform: &TerraformState,
-        good: &str,
-        bad: &str,
-    ) -> Result<JoinHandle<Result<String>>> {
-        let outputs = lab.dir().join("outputs.json");
-        fs::write(&outputs, terraform.outputs().to_string())?;
-        let line = format!(
-            "{EXAMPLE}/smoke-test.sh --yes --deadline {SMOKE_TEST_DEADLINE_SECS} --outputs {} --nix-key {} --good {good} --bad {bad}",
-            outputs.display(),
-            lab.builder.secret_key_file().display()
+    /// Starts shell commands in the user's repository.
+    pub(super) fn start(&self, lab: &Lab, script: &str) -> JoinHandle<Result<String>> {
+        let mut command = self.0.command(lab, script);
+        command.current_dir(repositories::working_copy(lab));
+        command.env(
+            "NIX_CONFIG",
+            format!(
+                "{NIX_CONFIG}extra-experimental-features = flakes\nflake-registry = /nonexistent\n"
+            ),
         );
-        Ok(tokio::spawn(run_ok(self.0.command(lab, &line), "the smoke test")))
+        // `cargo lab` names Terraform's provider in these.
+        command.envs(env::vars().filter(|(name, _)| name.starts_with("TF_")));
+        command.env("CHECKPOINT_DISABLE", "1");
+
+        let script = script.to_owned();
+        tokio::spawn(async move { run_ok(command, &script).await })
     }
 }
 
@@ -92,7 +100,6 @@ pub(super) struct Workflow {
     bucket_owner: Account,
     environment: Vec<(String, String)>,
     workflow: String,
-    action: String,
 }
 
 impl Workflow {
@@ -102,21 +109,31 @@ impl Workflow {
                 .await?,
             bucket_owner: Account::create(lab, &NewKey::user("bucket-owner")).await?,
             environment: builder.job_environment()?,
-            workflow: fs::read_to_string(format!("{EXAMPLE}/workflows/deploy.yml"))?,
-            action: fs::read_to_string(format!("{ROOT}/action.yml"))?,
+            workflow: read_workflow(lab, "deploy")?,
         })
+    }
+
+    /// Does what `actions/checkout` does in this workflow.
+    async fn check_out(&self, lab: &Lab, workflow: &str) -> Result<TempDir> {
+        let job = tempfile::tempdir_in(lab.dir())?;
+        let mut line = format!("git clone {} {}", repositories::origin(lab), job.path().display());
+        if yaml_value(workflow, "submodules") == Some("true") {
+            line += " --recurse-submodules";
+        }
+        run_ok(self.account.command(lab, &line), &line).await?;
+        Ok(job)
     }
 
     /// Runs the workflow `system`.
     pub(super) async fn publish_system(&self, lab: &Lab) -> Result<()> {
-        let workflow = fs::read_to_string(format!("{EXAMPLE}/workflows/system.yml"))?;
+        let workflow = read_workflow(lab, "system")?;
+        let job = self.check_out(lab, &workflow).await?;
         for line in workflow.lines().filter_map(|line| yaml_value(line, "- run")) {
             let mut command = self.bucket_owner.command(lab, line);
-            command.current_dir(checkout(lab)).envs(self.environment.clone());
+            command.current_dir(&job).envs(self.environment.clone());
             run_ok(command, line).await?;
         }
-        // The next job's checkout removes this root.
-        Ok(fs::remove_file(checkout(lab).join("result"))?)
+        Ok(())
     }
 
     /// Runs the step that finds the CLI, and returns the folder that it adds to the `PATH`. Any
@@ -126,7 +143,7 @@ impl Workflow {
         let (_, script) = self.step(name)?.split_once("run: |").context("the step has no `run`")?;
         let line = r#"NIX_CONFIG="${NIX_CONFIG}max-jobs = 0" bash -ec "$STEP""#;
         let mut command = self.bucket_owner.command(lab, line);
-        command.current_dir(checkout(lab)).envs(self.environment.clone()).env("STEP", script);
+        command.current_dir(job).envs(self.environment.clone()).env("STEP", script);
         command.env("RUNNER_TEMP", job).env("GITHUB_PATH", job.join("path"));
         run_ok(command, name).await?;
         Ok(fs::read_to_string(job.join("path"))?.trim().to_owned())
@@ -134,8 +151,11 @@ impl Workflow {
 
     /// Deploys a store path.
     pub(super) async fn deploy(&self, lab: &Lab, path: &str) -> Result<Timing> {
-        let job = tempfile::tempdir_in(lab.dir())?;
-        let cli = self.find_cli(lab, job.path()).await?;
+        let job = self.check_out(lab, &self.workflow).await?;
+        let temporary = tempfile::tempdir_in(lab.dir())?;
+        let cli = self.find_cli(lab, temporary.path()).await?;
+        let flake = self.step("Build")?.split_whitespace().last().unwrap_or_default();
+        ensure!(job.path().join(flake).join("flake.lock").exists(), "{flake} is no locked flake");
         symlink(path, job.path().join("result"))?;
         let publish = yaml_value(self.step("Sign and copy to the cache")?, "run")
             .context("the step has no `run`")?;
@@ -144,14 +164,19 @@ impl Workflow {
         run_ok(command, publish).await?;
 
         let published = Instant::now();
-        let script = yaml_value(&self.action, "run").context("the action has no `run`")?;
-        let mut command = self.account.command(lab, &format!("PATH={cli}:$PATH; {script}"));
-        command.current_dir(&job).env("GITHUB_ACTION_PATH", ROOT).env("RUNNER_TEMP", job.path());
+        let step = self.step("Push and wait")?;
+        let action_path = job.path().join(yaml_value(step, "uses").context("missing action")?);
+        let action = fs::read_to_string(action_path.join("action.yml"))?;
+        let script = yaml_value(&action, "run").context("the action has no `run`")?;
+        let script = format!("export GITHUB_SHA=$(git rev-parse HEAD) PATH={cli}:$PATH; {script}");
+        let mut command = self.account.command(lab, &script);
+        command
+            .current_dir(&job)
+            .env("GITHUB_ACTION_PATH", action_path)
+            .env("RUNNER_TEMP", temporary.path());
         command.env("GITHUB_OUTPUT", job.path().join("output"));
         command.env("GITHUB_STEP_SUMMARY", job.path().join("summary"));
-        let step = self.step("Push and wait")?;
-        for (variable, input) in
-            self.action.lines().filter_map(|line| line.split_once(": ${{ inputs."))
+        for (variable, input) in action.lines().filter_map(|line| line.split_once(": ${{ inputs."))
         {
             command.env(
                 variable.trim(),
@@ -170,6 +195,11 @@ impl Workflow {
     }
 }
 
+fn read_workflow(lab: &Lab, name: &str) -> Result<String> {
+    let file = repositories::working_copy(lab).join(format!(".github/workflows/{name}.yml"));
+    fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))
+}
+
 /// The first single-line value of this key in a YAML text.
 fn yaml_value<'a>(yaml: &'a str, key: &str) -> Option<&'a str> {
     yaml.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": "))
@@ -182,14 +212,20 @@ struct Account {
 
 impl Account {
     async fn create(lab: &Lab, new: &NewKey) -> Result<Self> {
-        fs::create_dir_all(lab.dir().join("home").join(&new.name))?;
-        Ok(Self { name: new.name.clone(), key: lab.cloud.make_key(new).await? })
+        let account = Self { name: new.name.clone(), key: lab.cloud.make_key(new).await? };
+        fs::create_dir_all(account.home(lab))?;
+        fs::write(account.home(lab).join(".gitconfig"), GIT_CONFIG)?;
+        Ok(account)
+    }
+
+    fn home(&self, lab: &Lab) -> PathBuf {
+        lab.dir().join("home").join(&self.name)
     }
 
     fn command(&self, lab: &Lab, line: &str) -> Command {
-        let home = lab.dir().join("home").join(&self.name);
+        let home = self.home(lab);
         let path = format!(
-            "{}/bin:{}/bin:{}",
+            "{}/.nix-profile/bin:{}/bin:{}",
             home.display(),
             lab.dir().display(),
             env::var("PATH").unwrap_or_default()

@@ -1,15 +1,7 @@
 # Applies the example to a mock provider, with the values of the lab's AWS. terraform.rs fills them in.
 
-variables {
-  region         = "@REGION@"
-  admin          = "@ADMIN@"
-  public_key     = "@PUBLIC_KEY@"
-  organisation   = "acme"
-  operator_cidrs = ["10.77.0.1/32"]
-}
-
 mock_provider "aws" {
-  source = "../../fleet/tests/aws"
+  source = "./deployinator/terraform/fleet/tests/aws"
 
   mock_resource "aws_security_group" {
     defaults = { id = "sg-0123456789abcdef1" }

@@ -1,6 +1,7 @@
-# Stands in for nixpkgs' flake, beside a copy of nixos/tests. builder.rs fills in the values.
+# Stands in for nixpkgs' flake, beside a copy of nixos/tests. repositories.rs fills in the values.
 {
   outputs = _: {
+    legacyPackages.x86_64-linux = import ./pkgs.nix { lib = import ./lib.nix; };
     lib.nixosSystem = { modules }:
       let
         programs = "@PROGRAMS@";
@@ -24,7 +25,7 @@
       {
         config.system.build.toplevel = import ./system.nix { inherit programs module; };
         # As with the real package, each revision of nixpkgs needs another build.
-        config.services.deployinator.package = pkgs.runCommandLocal "deployinator" { } "ln -s ${programs} $out # @KERNEL@";
+        config.services.deployinator.package = pkgs.runCommandLocal "deployinator" { } "mkdir -p $out/bin; ln -s ${programs}/bin/* $out/bin # @KERNEL@";
       };
   };
 }

@@ -1,16 +1,15 @@
 //! Applies the example to a mock provider, and reads the lab's settings from the resulting state.
 
-use std::{collections::BTreeMap, fs, path::Path, process::Stdio, time::Duration};
+use std::{collections::BTreeMap, fs, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use fakeaws::{GroupOptions, LaunchHook, ScalingOptions, Settings, TerminationHook};
 use serde_json::Value;
-use tokio::process::Command;
 
-use super::{PROPAGATION, ROOT, SYSTEM_CHANNEL, builder::checkout};
+use super::{PROPAGATION, SYSTEM_CHANNEL};
 use crate::{
-    fleet::{ENGINEER, Lab, WEB},
-    layout, net,
+    fleet::{Lab, WEB},
+    layout,
 };
 
 const TEST_FILE: &str = include_str!("lab.tftest.hcl");
@@ -21,42 +20,14 @@ pub(super) struct TerraformState {
 }
 
 impl TerraformState {
-    pub(super) async fn apply(lab: &Lab) -> Result<Self> {
-        // Work in a copy, because Terraform writes next to its configuration. Copy only tracked
-        // files, to leave out any state and variables from a developer's own `terraform
-        // apply`.
-        let copy = checkout(lab);
-        fs::create_dir(&copy)?;
-        let archive = "git ls-files -z terraform nixos | tar --create --null --files-from=-";
-        let script = format!("cd \"$1\" && {archive} | tar --extract --directory \"$2\"");
-        net::run(&[
-            "bash",
-            "-o",
-            "pipefail",
-            "-c",
-            &script,
-            "copy",
-            ROOT,
-            &copy.display().to_string(),
-        ])?;
-        let example = copy.join("terraform/examples/nixos");
-        fs::write(example.join("lab.tftest.hcl"), test_file(lab).await?)?;
-
-        terraform(&example, &["init", "-backend=false", "-input=false", "-no-color"]).await?;
-        let output =
-            terraform(&example, &["test", "-filter=lab.tftest.hcl", "-json", "-verbose"]).await?;
-        let line = output.lines().find(|line| line.contains(r#""type":"test_state""#));
-        let mut message: Value = serde_json::from_str(line.context("Terraform printed no state")?)?;
-        Ok(Self { state: message["test_state"].take() })
-    }
-
-    /// The same as `terraform output -json`.
-    pub(super) fn outputs(&self) -> &Value {
-        &self.state["outputs"]
+    /// Reads the result of the last `terraform apply`.
+    pub(super) fn read(lab: &Lab) -> Result<Self> {
+        let state = fs::read(lab.dir().join("terraform.json"))?;
+        Ok(Self { state: serde_json::from_slice(&state).context("parse Terraform's state")? })
     }
 
     pub(super) fn userdata(&self) -> Result<String> {
-        let userdata = text(&self.outputs()["userdata"]["value"])?;
+        let userdata = text(&self.state["outputs"]["userdata"]["value"])?;
         // More would be compressed, which not every NixOS image supports.
         ensure!(userdata.len() <= 16 * 1024, "the userdata has {} bytes", userdata.len());
         Ok(userdata)
@@ -135,32 +106,20 @@ impl TerraformState {
     }
 }
 
-async fn test_file(lab: &Lab) -> Result<String> {
+/// Writes the mock provider's settings, which `terraform.sh` applies.
+pub(super) async fn write_mocks(lab: &Lab) -> Result<()> {
     let Settings { account, region, .. } = Settings::default();
     let values = [
-        ("@ADMIN@", format!("arn:aws:iam::{account}:user/{ENGINEER}")),
         ("@CACHE@", lab.cache.url.clone()),
         ("@FRONT@", lab.frontends[WEB].to_string()),
         ("@PUBLIC_KEY@", lab.builder.public_key.clone()),
         ("@ROLES@", format!("arn:aws:iam::{account}:role")),
         ("@SYSTEM@", format!("{SYSTEM_CHANNEL}?region={region}")),
         ("@TARGET_GROUP@", lab.cloud.put_group(WEB, &layout::instance_target_group()).await?.arn),
-        ("@REGION@", region),
     ];
-    Ok(values.iter().fold(TEST_FILE.to_owned(), |file, (name, value)| file.replace(name, value)))
-}
-
-/// `cargo lab` provides Terraform, and names its provider in `TF_CLI_CONFIG_FILE`.
-async fn terraform(folder: &Path, arguments: &[&str]) -> Result<String> {
-    let mut command = Command::new("terraform");
-    command.args(arguments).current_dir(folder).stdin(Stdio::null()).kill_on_drop(true);
-    let output = command.output().await.context("run terraform")?;
-    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-    let errors: Vec<&str> =
-        stdout.lines().filter(|line| line.contains(r#""@level":"error""#)).collect();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "terraform {}: {stderr}{}", arguments[0], errors.join("\n"));
-    Ok(stdout)
+    let file =
+        values.iter().fold(TEST_FILE.to_owned(), |file, (name, value)| file.replace(name, value));
+    Ok(fs::write(lab.dir().join("lab.tftest.hcl"), file)?)
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

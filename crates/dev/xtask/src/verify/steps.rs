@@ -274,6 +274,7 @@ pub(super) const STEPS: &[Step] = &[
                 "userdata",
                 "tests/lab/",
                 "examples/nixos/",
+                "nixos-on-aws",
             ],
         },
         run: |shell, run| lab::check(shell, run, Area::Aws),
