@@ -30,7 +30,8 @@ rustPlatform.buildRustPackage {
       ../tests
     ];
   };
-  env.DEPLOYINATOR_COMMIT = commit;
+  # Unless the caller gives one, callPackage passes nixpkgs' program of that name.
+  env.DEPLOYINATOR_COMMIT = if builtins.isString commit then commit else "";
   cargoLock.lockFile = ../Cargo.lock;
   # Newer releases of nixpkgs have crates link the system's zstd and aws-lc. The tests ran with those of the lock file.
   dontCargoUseSystemLibs = true;

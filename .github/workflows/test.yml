@@ -1,4 +1,4 @@
-# Runs the tests and lints that need no root. It has not run on GitHub yet.
+# Runs the tests and lints that need no root, and builds the flakes. It has not run on GitHub yet.
 name: Test
 
 on:
@@ -44,3 +44,24 @@ jobs:
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
           unshare --user --map-root-user --mount true
       - run: ${{ matrix.command }}
+
+  nix:
+    name: nix ${{ matrix.command }}
+    # The runners of private repositories have too little memory for the AWS clients.
+    if: ${{ !github.event.repository.private }}
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - flake check
+          - build ./terraform/examples/nixos/system
+          - build ./terraform/examples/nixos/hello ./terraform/examples/nixos/app
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      # It also enables flakes, and KVM for the test fleet.
+      - uses: cachix/install-nix-action@v31
+      - run: nix ${{ matrix.command }} --no-write-lock-file --print-build-logs

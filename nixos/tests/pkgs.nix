@@ -30,6 +30,9 @@ let
     else builtins.toJSON value;
   pairs = table: builtins.attrValues (builtins.mapAttrs (name: value: "${builtins.toJSON name} = ${inline value}") table);
 
+  # callPackage fills every argument that nixpkgs has, even one with a default.
+  scope = { inherit lib; rustPlatform.buildRustPackage = made: made; commit = package "commit"; };
+
   tomlValue = with lib.types; oneOf [ bool int float str path (attrsOf tomlValue) (listOf tomlValue) ] // { description = "TOML value"; };
 in
 {
@@ -52,7 +55,7 @@ in
     name = "deployinator";
     outPath = programs;
     # What the package is made of, for those who ask.
-    made = import file ({ inherit lib; rustPlatform.buildRustPackage = made: made; } // arguments);
+    made = import file (builtins.intersectAttrs (builtins.functionArgs (import file)) scope // arguments);
   };
 }
 # Tests that run the command line of AWS put their own there.

@@ -224,6 +224,7 @@ fn terraform_example_has_aws_support_and_accounts() -> Result<()> {
     // `buildRustPackage`.
     let features = fixture.eval(&module, "services.deployinator.package.made.buildFeatures")?;
     assert_eq!(features, json!(["agent/aws", "cli/aws"]));
+    assert_eq!(fixture.eval(&module, "nix.settings.allowed-users")?, json!(["root"]));
     let accounts =
         fs::read_to_string(format!("{}/etc/sysusers.d/nixos.conf", fixture.system(&module)?))?;
     assert_eq!(accounts, "u web\nu worker\n");
@@ -237,6 +238,8 @@ fn package_installs_units_and_its_sources_exist() -> Result<()> {
     // copy them.
     fixture.libraries.truncate(1);
     let package = fixture.eval(&host(WEB, ""), "services.deployinator.package.made")?;
+    assert_eq!(package["env"]["DEPLOYINATOR_COMMIT"], "", "nixpkgs has a program named commit");
+
     let out = fixture.nix.path("out");
     let mut install = std::process::Command::new("sh");
     install

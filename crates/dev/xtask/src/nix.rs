@@ -1,11 +1,16 @@
 //! `cargo xtask nix`: runs the tests that use real Nix. They need neither root nor a network, and
 //! fail without Nix.
 
-use std::process::ExitCode;
+use std::{
+    env,
+    path::Path,
+    process::{Command, ExitCode},
+};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 
 use crate::{
+    metadata::Metadata,
     setup,
     shell::Shell,
     testing::{self, Runner, Suite},
@@ -31,5 +36,28 @@ pub(crate) fn nix(shell: &Shell) -> Result<ExitCode> {
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     let mut build = shell.cargo(["build", "--locked", "--workspace", "--bins"]);
     build.args(TESTS);
-    testing::check_suite(shell, &Runner::new(run), Suite::Nix, vec![build])
+    let result = testing::check_suite(shell, &Runner::new(run), Suite::Nix, vec![build])?;
+
+    match (result, env::var_os("NIXPKGS")) {
+        (StepResult::Passed { notes }, Some(tree)) => evaluate(shell, Path::new(&tree), notes),
+        (result, _) => Ok(result),
+    }
+}
+
+/// Evaluates the package, the example and the builder with a real nixpkgs, and adds their
+/// derivations to `notes`.
+fn evaluate(shell: &Shell, tree: &Path, mut notes: Vec<String>) -> Result<StepResult> {
+    let tree = tree.canonicalize().with_context(|| format!("find NIXPKGS, {}", tree.display()))?;
+    let store = Metadata::of_workspace(shell)?.target_directory.join("nixpkgs-store");
+    let mut command = Command::new("nix-instantiate");
+    command.arg(shell.root().join("nixos/tests/nixpkgs.nix")).arg("--store").arg(store);
+    command.args(["--argstr", "nixpkgs"]).arg(tree);
+
+    let result = shell.run(command)?;
+    if !result.succeeded {
+        return Ok(StepResult::Failed { report: result.unprinted_output });
+    }
+    let derivations = result.output.lines().filter(|line| line.starts_with("/nix/store/"));
+    notes.extend(derivations.map(|path| format!("evaluated {path}")));
+    Ok(StepResult::Passed { notes })
 }
