@@ -60,8 +60,10 @@ impl Released {
     pub const THIRD: Self = Self { version: "0.3.0", commit: "1e7fb97c", level: 3 };
     /// 0.4.0, the newest release below fleet level 5.
     pub const FOURTH: Self = Self { version: "0.4.0", commit: "bc1453d0", level: 4 };
+    /// 0.5.0, the newest release below fleet level 6.
+    pub const FIFTH: Self = Self { version: "0.5.0", commit: "aaa284c1", level: 5 };
     /// The newest release. The current sources may have the same fleet level.
-    pub const LAST: Self = Self { version: "0.5.0", commit: "aaa284c1", level: 5 };
+    pub const LAST: Self = Self { version: "0.6.0", commit: "00653f6b", level: 6 };
 
     /// The path of the release's agent. Its keeper and CLI are in the same folder.
     pub fn agent(self) -> Result<PathBuf> {

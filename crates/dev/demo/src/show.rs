@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use api::v1::{HistoryRequest, StatusResponse, deployinator_client::DeployinatorClient};
+use api::v1::StatusResponse;
 use clap::{Parser, ValueEnum};
 use localbalancer::{Options, Server};
 use tokio::{
@@ -27,13 +27,12 @@ use crate::{
     cloud::{self, Cloud},
     fleet::{BESIDE_PORT, Fleet, FleetOptions, Programs, SERVICE},
     load::{Load, LoadOptions, Totals},
+    narration::Narrator,
     page::Page,
     releases::{self, Defect, Recipe},
     run,
     scratch::ScratchDir,
-    service,
-    summary::{self, seconds},
-    trust,
+    service, trust,
 };
 
 /// Exit code for a failure of the demo itself, regardless of the rollout's outcome.
@@ -163,7 +162,6 @@ async fn run_demo(arguments: Arguments) -> Result<u8> {
     let load = Load::start(LoadOptions::new(demo.balancer.address()));
     let second = demo.release(&Recipe { bad: arguments.bad, ..Recipe::good("release-2") })?;
     announce(&format!("sending load to http://{}; pushing release 2", demo.balancer.address()));
-    println!();
     let killer = arguments.kill.map(|victim| {
         let has_killed = Arc::new(AtomicBool::new(false));
         (tokio::spawn(kill(demo.fleet.clone(), victim, has_killed.clone())), has_killed)
@@ -205,7 +203,10 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
         options.service = format!("beside = {BESIDE_PORT}\n");
     }
     let load_balancer = if arguments.aws {
-        let cloud = Cloud::start(&cloud::fast_group_options()).await?;
+        let mut group = cloud::fast_group_options();
+        // The drain must outlast the load's longest request.
+        group.deregistration_delay = Duration::from_secs(3);
+        let cloud = Cloud::start(&group).await?;
         options.account = Some(cloud.account());
         LoadBalancer::Cloud(cloud)
     } else {
@@ -265,6 +266,10 @@ fn announce(text: &str) {
     let _ = std::io::stdout().flush();
 }
 
+fn seconds(duration: Duration) -> String {
+    format!("{:.2} s", duration.as_secs_f64())
+}
+
 fn abbreviate(addresses: &[String]) -> String {
     match addresses {
         [first, .., last] if addresses.len() > 4 => format!("{first} … {last}"),
@@ -317,41 +322,40 @@ impl Demo {
         command
     }
 
-    /// Pushes a release, showing the CLI's output on this terminal. Returns the exit code.
+    /// Pushes a release and narrates its rollout. Returns the CLI's exit code.
     async fn push_live(&self, release: &Path) -> Result<u8> {
-        let status = self
-            .push(release)
-            .await
-            .stdin(Stdio::null())
-            .status()
-            .await
-            .context("run deployinator push")?;
+        let mut cursor = self.fleet.lock().await.events(None).await?.pop().and_then(|it| it.cursor);
+        let push = tokio::spawn(self.push(release).await.stdin(Stdio::null()).output());
+
+        let mut narrator = Narrator::default();
+        let mut has_ended = false;
+        while !has_ended {
+            sleep(Duration::from_millis(200)).await;
+            has_ended = push.is_finished();
+            // While the agents elect a leader, the events wait for the next round.
+            for event in self.fleet.lock().await.events(cursor).await.unwrap_or_default() {
+                cursor = event.cursor;
+                if let Some(line) = narrator.tell(&event) {
+                    println!("  {line}");
+                }
+            }
+        }
+
+        let output = push.await?.context("run deployinator push")?;
+        let status = output.status;
+        if !status.success() {
+            // The CLI's last paragraph has the result and its cause.
+            let text = String::from_utf8_lossy(&output.stdout);
+            print!("\n{}", text.split_once("\n\n").map_or(&*text, |(_, result)| result));
+            eprint!("{}", String::from_utf8_lossy(&output.stderr));
+        }
         let code =
             status.code().with_context(|| format!("deployinator push was killed by {status}"))?;
         u8::try_from(code).context("missing exit code of deployinator push")
     }
 
     async fn print_summary(&self, totals: &Totals, took: Duration, code: u8) -> Result<()> {
-        let answered_by = self.fleet.lock().await.status().await?.answered_by;
-        let fleet = self.fleet.lock().await;
-        let number = fleet.index_of(&answered_by).context("find the host that answered")?;
-        let address = fleet.agents[number].address;
-        drop(fleet);
-        let mut client = DeployinatorClient::new(trust::connect(address).await?);
-        let history = client
-            .history(HistoryRequest { service: SERVICE.to_owned(), limit: 0, brief: false })
-            .await?
-            .into_inner();
-        let pushed = history
-            .rollouts
-            .iter()
-            .filter(|rollout| rollout.kind == i32::from(api::v1::RolloutKind::Push));
-        let rollout =
-            pushed.map(|rollout| rollout.id).max().context("find the rollout in the history")?;
-        let times = summary::times(address, SERVICE, rollout).await?;
-        println!();
         announce("summary");
-        print!("{}", times.table());
         println!("  rollout time: {}", seconds(took));
         let Totals { requests, long_requests, uploads, .. } = totals;
         println!(
@@ -407,6 +411,10 @@ async fn kill(fleet: Arc<Mutex<Fleet>>, victim: Victim, has_killed: Arc<AtomicBo
     let mut guard = fleet.lock().await;
     has_killed.store(true, Ordering::Release);
     guard.kill(number)?;
+    announce(&format!(
+        "killed the agent of {}; it restarts in a second",
+        guard.agents[number].host
+    ));
     drop(guard);
     sleep(Duration::from_secs(1)).await;
     fleet.lock().await.start(number)

@@ -3,11 +3,14 @@
 use std::{process::Command, time::Duration};
 
 use anyhow::{Context, Result, bail};
-use api::v1::{StatusRequest, StatusResponse, deployinator_client::DeployinatorClient};
+use api::v1::{
+    Cursor, Event, EventsRequest, StatusRequest, StatusResponse,
+    deployinator_client::DeployinatorClient, events_response::Item,
+};
 use tls::Credentials;
 use tokio::time::timeout;
 
-use super::Fleet;
+use super::{Fleet, SERVICE};
 use crate::trust;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,5 +58,27 @@ impl Fleet {
             }
         }
         bail!("no agent gave a fresh status")
+    }
+
+    /// The service's events after `after`, from the leader.
+    pub(crate) async fn events(&self, after: Option<Cursor>) -> Result<Vec<Event>> {
+        let leader = self.status().await?.leader.and_then(|host| self.index_of(&host));
+        let address = self.agents[leader.context("find the leader")?].address;
+        let mut client = DeployinatorClient::new(trust::connect(address).await?);
+        let request = EventsRequest {
+            service: Some(SERVICE.to_owned()),
+            after,
+            follow: false,
+            with_system: true,
+        };
+        let mut stream = client.events(request).await?.into_inner();
+
+        let mut events = Vec::new();
+        while let Some(answer) = stream.message().await? {
+            if let Some(Item::Event(event)) = answer.item {
+                events.push(event);
+            }
+        }
+        Ok(events)
     }
 }

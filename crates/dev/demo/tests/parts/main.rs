@@ -2,4 +2,5 @@
 
 mod load;
 mod service;
+mod show;
 mod support;
