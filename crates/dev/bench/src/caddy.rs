@@ -1,6 +1,8 @@
 //! Times an update and a rollback behind Caddy, with the settings that `setup --domain` writes. The
 //! baseline is a script that deploys to all hosts at once, as Kamal does.
 
+mod connections;
+
 use std::{
     fs,
     net::SocketAddr,
@@ -76,6 +78,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         }
     }
     section.tables.push(table);
+    connections::measure(run, &mut section).await?;
     section.notes.push("With Deployinator, no request failed.".into());
     Ok(section)
 }
@@ -101,7 +104,7 @@ async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
             Target {{http.reverse_proxy.active.target_upstream}}
         }}"
     );
-    let (_caddy, site) = caddy(&fixture, &checks).await?;
+    let (_caddy, site) = caddy(&fixture, &checks, "off").await?;
     let policy =
         v1::Policy { after_canary: v1::AfterCanary::Together.into(), ..Default::default() };
     // Only a service's first blue-green update waits for the old release to drain, so run it before
@@ -130,7 +133,7 @@ async fn with_script(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
     for (name, text) in SCRIPTS {
         fs::write(fixture.dir().join(name), text)?;
     }
-    let (_caddy, site) = caddy(&fixture, "").await?;
+    let (_caddy, site) = caddy(&fixture, "", "off").await?;
     let deploy = async |release: &str, port: u16| {
         let mut script = Command::new("bash");
         script.args(["all-at-once.sh", release, &port.to_string()]).current_dir(fixture.dir());
@@ -173,7 +176,7 @@ async fn timed(command: &mut Command) -> Result<f64> {
 
 /// Starts Caddy in front of both ports of all hosts. It does not retry, so that a request to a
 /// stopped process fails.
-async fn caddy(fixture: &Fixture, checks: &str) -> Result<(Child, SocketAddr)> {
+async fn caddy(fixture: &Fixture, checks: &str, keepalive: &str) -> Result<(Child, SocketAddr)> {
     let ips = || fixture.fleet.agents.iter().map(|agent| agent.address.ip());
     let ip = ips().next().context("no host found")?;
     let upstreams: Vec<_> =
@@ -189,7 +192,7 @@ async fn caddy(fixture: &Fixture, checks: &str) -> Result<(Child, SocketAddr)> {
             reverse_proxy {upstreams} {{
                 {checks}
                 transport http {{
-                    keepalive 1s
+                    keepalive {keepalive}
                 }}
             }}
         }}\n"
