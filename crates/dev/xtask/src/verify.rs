@@ -37,7 +37,7 @@ pub(crate) struct Options {
     /// Check only formatting, lints and the tests of the crates that have changed.
     #[arg(long, group = "tier")]
     quick: bool,
-    /// Check as CI does after `cargo test`: add one share of the slow steps, and those of the
+    /// Check as CI does after `test` and `sim`: add one share of the slow steps, and those of the
     /// changed files. Needs root, and installs tools.
     #[arg(long, group = "tier")]
     landing: bool,
@@ -58,7 +58,8 @@ pub(crate) struct Options {
     /// With --landing: run this share instead of the commit's.
     #[arg(long, value_name = "N", requires = "landing", conflicts_with_all = ["quick", "all", "failed"])]
     share: Option<Share>,
-    /// With --landing: leave out a step for changed files if it would end later than this.
+    /// With --landing: leave out a step for changed files if it would end later than this. The
+    /// commit's share gets 25 minutes more.
     #[arg(long, value_name = "N", default_value_t = 45, requires = "landing", conflicts_with_all = ["quick", "all", "failed"], overrides_with = "minutes")]
     minutes: u32,
     /// List the steps and run none: all of them, or those of --quick, --landing, --all or
@@ -117,20 +118,22 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
         );
         progress.save(&progress_file)?;
     }
-    if steps.iter().any(|step| step.needs_aws() && plan::has_time(step, &tier, Duration::ZERO)) {
+    let time_limit = Duration::from_mins(options.minutes.into());
+    let is_expected = |step| {
+        (!options.landing || plan::is_required(step, &tier))
+            && plan::has_time(step, &tier, plan::BEFORE_SLOW_STEPS, time_limit)
+    };
+    if steps.iter().any(|step| step.needs_aws() && is_expected(step)) {
         aws::compile_ahead(shell);
     }
+
     let keep_going = options.keep_going || is_all;
-    let time_limit = Duration::from_mins(options.minutes.into());
     let started = Instant::now();
     let mut steps_run = Vec::new();
     let mut failed = Vec::new();
     for step in steps {
-        if !plan::has_time(step, &tier, time_limit.saturating_sub(started.elapsed())) {
-            println!(
-                "warning: no time for {0}, whose files changed: run `cargo verify --only {0}`",
-                step.name
-            );
+        if !plan::has_time(step, &tier, started.elapsed(), time_limit) {
+            println!("warning: no time for {0}: run `cargo verify --only {0}`", step.name);
             continue;
         }
         let result = run_step(
@@ -176,7 +179,7 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
 
 fn list(steps: &[&Step], tier: &Tier) {
     for step in steps {
-        let label = if plan::has_time(step, tier, Duration::ZERO) {
+        let label = if !matches!(tier, Tier::Landing(..)) || plan::is_required(step, tier) {
             step.when.label()
         } else {
             "if time".to_owned()

@@ -9,6 +9,11 @@ use super::{
     steps::{STEPS, Step, When},
 };
 
+/// How long after the time limit a landing's own share may end.
+const SHARE_OVERTIME: Duration = Duration::from_mins(25);
+/// The least time that a landing takes on two cores before its first slow step.
+pub(super) const BEFORE_SLOW_STEPS: Duration = Duration::from_mins(30);
+
 pub(super) fn by_name(names: &[String]) -> Result<Vec<&'static Step>> {
     if let Some(name) = names.iter().find(|name| !STEPS.iter().any(|step| step.name == *name)) {
         let known: Vec<&str> = STEPS.iter().map(|step| step.name).collect();
@@ -34,21 +39,17 @@ pub(super) fn of_tier(tier: &Tier) -> Vec<&'static Step> {
     steps
 }
 
-/// Whether a step may start. The time limit applies only to the steps that `--landing` adds for
-/// changed files.
-pub(super) fn has_time(step: &Step, tier: &Tier, time_left: Duration) -> bool {
-    match (step.when, tier) {
-        (When::Slow { minutes, .. }, Tier::Landing(..)) if !is_required(step, tier) => {
-            time_left >= Duration::from_mins(minutes)
-        }
-        _ => true,
-    }
+/// Whether a step may start after `elapsed`. The limit applies only to the slow steps of `--landing`.
+pub(super) fn has_time(step: &Step, tier: &Tier, elapsed: Duration, limit: Duration) -> bool {
+    let (When::Slow { minutes, .. }, Tier::Landing(..)) = (step.when, tier) else { return true };
+    let overtime = if is_required(step, tier) { SHARE_OVERTIME } else { Duration::ZERO };
+    elapsed + Duration::from_mins(minutes) <= limit + overtime
 }
 
-fn is_required(step: &Step, tier: &Tier) -> bool {
+pub(super) fn is_required(step: &Step, tier: &Tier) -> bool {
     match (step.when, tier) {
-        // `.ci/run` has run these tests with `cargo test`.
-        (_, Tier::Landing(..)) if step.name == "test" => false,
+        // `.ci/run` has run these already.
+        (_, Tier::Landing(..)) if matches!(step.name, "test" | "sim") => false,
         (When::Quick, Tier::Quick(changes)) => {
             !matches!(step.name, "clippy" | "test" | "extended")
                 || changes.packages().next().is_some()
@@ -94,12 +95,13 @@ mod tests {
     }
 
     #[test]
-    fn the_shares_and_cargo_test_cover_all_steps() {
-        let mut covered = BTreeSet::from(["test"]);
+    fn the_shares_and_the_script_cover_all_steps() {
+        let in_script = ["test", "sim"];
+        let mut covered = BTreeSet::from(in_script);
         for share in Share::all() {
             let steps = names(of_tier(&landing(share, &[])));
             for step in names(of_tier(&Tier::Default)).into_iter().chain(["upgrade"]) {
-                assert_eq!(steps.contains(&step), step != "test", "{step} in {share}");
+                assert_eq!(steps.contains(&step), !in_script.contains(&step), "{step} in {share}");
             }
             covered.extend(steps);
         }
@@ -117,13 +119,19 @@ mod tests {
         ];
         let tier = landing(Share(1), &files);
         let required = names(of_tier(&landing(Share(1), &[])));
-        let started = |minutes| {
+        let started_after = |minutes| {
             let mut steps = of_tier(&tier);
-            steps.retain(|step| has_time(step, &tier, Duration::from_mins(minutes)));
+            steps.retain(|step| {
+                has_time(step, &tier, Duration::from_mins(minutes), Duration::from_mins(60))
+            });
             names(steps)
         };
-        assert_eq!(started(60), [&required[..], &["images", "monitoring", "lab-setup"]].concat());
-        assert_eq!(started(0), required);
+        assert_eq!(
+            started_after(0),
+            [&required[..], &["images", "monitoring", "lab-setup"]].concat()
+        );
+        assert_eq!(started_after(60), required);
+        assert_eq!([&started_after(85)[..], &["stress", "macos"]].concat(), required);
     }
 
     #[test]
