@@ -169,3 +169,5 @@ pub const ROLLBACK_WARNINGS: u32 = 7;
 pub const QUICK_REVERTS: u32 = 7;
 /// The keys `probe.lenient`, `restart_if_hung` and `restart_on_success`.
 pub const HEALTH_KEYS: u32 = 7;
+/// A service that never ran takes the first of several hosts as its data host.
+pub const FIRST_DATA_HOSTS: u32 = 7;

@@ -104,11 +104,30 @@ impl ServiceContext<'_> {
     /// Refuses a release that needs a data host, if the fleet cannot tell which host that is.
     pub(in crate::fleet) fn check_data_mode(&self, release: &Release) -> Result<(), Rejection> {
         let needs_choice = release.needs_data_host(self.name) && self.service.data_host.is_none();
-        if needs_choice && self.members().count() > 1 {
+        if needs_choice && self.members().count() > 1 && !self.may_use_first_host(release) {
             let hosts = self.members().map(|(host, _)| host.clone()).collect();
             return Err(Rejection::DataOnSeveralHosts { service: self.name.clone(), hosts });
         }
         Ok(())
+    }
+
+    /// A service that never ran has no data. But it may share a folder with another service of
+    /// the release, so they must all end up on one host.
+    fn may_use_first_host(&self, release: &Release) -> bool {
+        let view = self.view();
+        let first_host = |name| view.members(name).next().map(|(host, _)| host);
+        let partners = view.all.iter().filter(|(name, _)| release.needs_data_host(name));
+        let mut data_hosts = partners.filter_map(|(name, it)| it.data_host().or(first_host(name)));
+
+        let service = &*self.service;
+        let has_run = !service.rollouts().is_empty()
+            || !service.completed().is_empty()
+            || service.adoption.is_some()
+            || service.may_have_kept_data()
+            || self.members().any(|(_, it)| it.current.is_some());
+        self.level >= since::FIRST_DATA_HOSTS
+            && !has_run
+            && data_hosts.all(|host| Some(host) == first_host(self.name))
     }
 
     /// P2: a migration per host would run again on the same data after a move.
@@ -120,7 +139,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Makes the service's only host its data host, if a new rollout's target needs one.
+    /// Makes the service's first host its data host, if a new rollout's target needs one.
     pub(in crate::fleet) fn choose_data_host(&mut self, target: Option<&Release>) {
         if self.level >= since::DATA_HOSTS
             && self.service.data_host.is_none()

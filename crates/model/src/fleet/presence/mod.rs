@@ -71,6 +71,10 @@ impl Service {
         self.presence.data_owner.as_ref()
     }
 
+    pub(in crate::fleet) fn may_have_kept_data(&self) -> bool {
+        self.presence.data_owner.is_some() || self.presence.kept.is_some()
+    }
+
     pub fn removals(&self) -> &BTreeMap<HostId, Removal> {
         &self.presence.removals
     }

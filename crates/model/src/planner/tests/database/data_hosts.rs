@@ -58,6 +58,22 @@ fn key_needs_one_host_and_one_migration() {
 }
 
 #[test]
+fn first_push_chooses_the_first_host() {
+    let mut fixture = Fixture { harness: Harness::new(), log: Vec::new(), ..Fixture::new() };
+    for host in [2, 1] {
+        fixture.enrol(host, WEB, false);
+    }
+    let request = push(with_data("b", "exclusive"));
+
+    fixture.harness.fleet.level = LEVEL_6;
+    let refusal = fixture.expect_refusal(WEB, request.clone());
+    assert!(matches!(refusal, Refusal::Rejected(Rejection::DataOnSeveralHosts { .. })));
+
+    fixture.harness.fleet.level = LEVEL_7;
+    assert_eq!(fixture.submit(WEB, request), "h1 b");
+}
+
+#[test]
 fn key_and_move_need_their_level() {
     let mut fixture = standby();
     fixture.harness.fleet.level = LEVEL_5;
