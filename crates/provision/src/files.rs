@@ -34,7 +34,7 @@ const SHUTDOWN_DROP_IN: &str = include_str!("shutdown.conf");
 
 /// The path and content of each file for systemd and needrestart. They are added where missing, and
 /// not replaced, because the user may have edited them.
-pub(crate) const SYSTEM_FILES: [(&str, &str); 5] = [
+pub(crate) const SYSTEM_FILES: [(&str, &str); 6] = [
     (
         "/etc/systemd/system/deployinator-services.service",
         include_str!("../../../packaging/systemd/deployinator-services.service"),
@@ -45,6 +45,11 @@ pub(crate) const SYSTEM_FILES: [(&str, &str); 5] = [
     ),
     ("/etc/systemd/system/deployinatord.service", AGENT_UNIT),
     ("/etc/systemd/system/deployinatord.service.d/10-shutdown.conf", SHUTDOWN_DROP_IN),
+    // The drain unit of earlier releases lacks this order.
+    (
+        "/etc/systemd/system/deployinator-drain.service.d/10-order.conf",
+        "[Unit]\nAfter=default.target\n",
+    ),
     // The Debian package owns `deployinator.conf`.
     (
         "/etc/needrestart/conf.d/deployinator-setup.conf",

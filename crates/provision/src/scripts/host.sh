@@ -92,12 +92,17 @@ inspect_system_files() {
     done
     needs_shutdown_drop_in || report system-file "$units/deployinatord.service.d/10-shutdown.conf"
     if [ ! -w "$units" ] || has_drain_unit; then report system-file "$units/deployinator-drain.service"; fi
+    needs_drain_drop_in || report system-file "$units/deployinator-drain.service.d/10-order.conf"
     if [ ! -w "${needrestart%/*}" ] || [ -e "$needrestart" ]; then report system-file "$needrestart"; fi
 }
 
 # An interrupted run may have written the unit without enabling it.
 has_drain_unit() {
     systemctl cat deployinator-drain > /dev/null && systemctl show -p Wants deployinatord | grep -q deployinator-drain
+}
+
+needs_drain_drop_in() {
+    [ -w /etc/systemd/system ] && has_drain_unit && ! systemctl cat deployinator-drain | grep -q '^After=.*default\.target'
 }
 
 reload_units() {

@@ -30,7 +30,7 @@ RemainAfterExit=yes
 ExecStart=/bin/sh -c 'cd /usr/local; cp passwd group /etc/; cp -a deployinator-homes /var/lib/'
 ExecStop=-/bin/sh -c 'pgrep -c -u web > /usr/local/clients'
 [Install]
-WantedBy=multi-user.target
+WantedBy=default.target
 END
 systemctl daemon-reload
 systemctl enable --now postgresql";
