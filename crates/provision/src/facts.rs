@@ -129,6 +129,7 @@ pub struct Facts {
     pub has_systemd: bool,
     pub has_useradd: bool,
     pub has_runc: bool,
+    pub enforces_selinux: bool,
     /// An agent has run here before.
     pub has_state: bool,
     pub is_read_only: bool,
@@ -203,6 +204,7 @@ impl Facts {
             has_systemd: has("systemd"),
             has_useradd: has("useradd"),
             has_runc: has("runc"),
+            enforces_selinux: has("selinux"),
             has_state: has("state"),
             is_read_only: has("read-only"),
             is_running: has("running"),

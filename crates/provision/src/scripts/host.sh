@@ -45,6 +45,7 @@ inspect() {
     [ ! -d /run/systemd/system ] || report systemd
     [ ! -e /var/lib/deployinator/identity.json ] || report state
     if [ -e /etc/NIXOS ] || [ ! -w /etc/systemd/system ]; then report read-only; fi
+    [ "$(cat /sys/fs/selinux/enforce)" != 1 ] || report selinux
     if command -v useradd > /dev/null; then report useradd; fi
     if command -v runc > /dev/null; then report runc; fi
     if systemctl is-active --quiet deployinatord; then report running; fi

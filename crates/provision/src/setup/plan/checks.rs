@@ -10,6 +10,8 @@ use super::{CONFIG_DIR, ConfigFiles, HOST_FILE, Host, Inventory, Planner};
 use crate::{RECOVER_HINT, programs::Programs};
 
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+const SELINUX_WARNING: &str = "SELinux is enforcing, which is untested. On a front host, let Caddy write its logs: \
+    `semanage fcontext -a -t httpd_log_t '/var/log/caddy(/.*)?'; mkdir -p /var/log/caddy; restorecon -R /var/log/caddy`";
 
 pub(super) fn platform(host: &Host, programs: &Programs) -> Result<(), Failure> {
     let facts = &host.facts;
@@ -152,6 +154,7 @@ pub(super) fn borrowed_account<'a>(host: &Host, service: &'a Service) -> Option<
 pub(super) fn warnings(host: &Host, settings: &Settings, inventory: &Inventory) -> Vec<String> {
     let facts = &host.facts;
     let mut warnings = Vec::new();
+    warnings.extend(facts.enforces_selinux.then(|| SELINUX_WARNING.to_owned()));
     let own_version = env!("CARGO_PKG_VERSION");
     if let Some(version) =
         facts.version.as_ref().filter(|text| text.split(' ').nth(1) != Some(own_version))

@@ -73,3 +73,12 @@ fn port_80_is_opened_to_peers_only_if_limited() {
         "ufw allow proto tcp from 10.0.0.2 to any port 80,8079,8080"
     );
 }
+
+#[test]
+fn enforcing_selinux_gets_the_command_for_the_log_folder() {
+    let mut fleet = Fleet::running(2);
+    fleet.hosts[1].facts.enforces_selinux = true;
+    let plans = fleet.plan("").unwrap();
+    let warns = |host: usize| plans[host].warnings.concat().contains("httpd_log_t");
+    assert_eq!([warns(0), warns(1)], [false, true]);
+}
