@@ -37,7 +37,7 @@ pub(super) fn write(root: &Path, artifact: &Artifact) -> Result<Vec<String>, Fai
         return Ok(vec![format!("wrote {IGNORE_FILE}, for .git and files with credentials")]);
     };
     let mut notes = vec![format!("wrote {IGNORE_FILE}, which leaves out {paths}")];
-    if matches!(artifact, Artifact::Image) {
+    if matches!(artifact, Artifact::Image { .. }) {
         notes.push("an image is sent whole, so make sure that .dockerignore lists them too".into());
     }
 

@@ -23,7 +23,9 @@ pub(super) enum Artifact {
     /// The output of `mix release`, with the release's name.
     MixRelease(String),
     StorePath,
-    Image,
+    Image {
+        uses_podman: bool,
+    },
 }
 
 #[derive(Debug)]
@@ -154,12 +156,14 @@ impl Project {
             ),
             // Without the platform, Docker builds for this machine, which on a Mac is seldom that
             // of the hosts.
-            Artifact::Image => (
-                format!(
-                    " run `docker build --platform linux/amd64 -t {image} .` (linux/arm64 for Arm hosts),"
-                ),
-                format!("docker-daemon:{image}"),
-            ),
+            Artifact::Image { uses_podman } => {
+                let (tool, source) =
+                    if *uses_podman { ("podman", "podman") } else { ("docker", "docker-daemon") };
+                let build = format!(
+                    " run `{tool} build --platform linux/amd64 -t {image} .` (linux/arm64 for Arm hosts),"
+                );
+                (build, format!("{source}:{image}"))
+            }
         };
         format!(
             "check the file,{build} then preview a push: `deployinator push {source} --dry-run`"
@@ -170,7 +174,7 @@ impl Project {
     /// provide only a development shell.
     fn add_flake(&mut self) {
         let copy = format!("add `cp {} $out/` to the package's postInstall", manifest::FILE);
-        if matches!(self.artifact, Artifact::Image) {
+        if matches!(self.artifact, Artifact::Image { .. }) {
             self.notes.push(format!(
                 "to deploy with flake.nix instead, set the commands, {copy}, run `nix build`, and push ./result"
             ));
@@ -225,7 +229,7 @@ impl Project {
         } else {
             format!("a {name} with {}", self.kind)
         };
-        self.artifact = Artifact::Image;
+        self.artifact = Artifact::Image { uses_podman: name == "Containerfile" };
         self.port = dockerfile.port();
         // Elixir keeps its variables: its containers share the host's network, so they would
         // conflict just as plain processes do.

@@ -50,7 +50,7 @@ fn table(project: &Project, service: &Service) -> Vec<String> {
     } else {
         lines.push(command);
     }
-    if matches!(project.artifact, Artifact::Image) {
+    if matches!(project.artifact, Artifact::Image { .. }) {
         lines.push(
             "container = {}    # as in Docker: each start gets a fresh copy of the image's files"
                 .to_owned(),
