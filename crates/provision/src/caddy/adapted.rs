@@ -69,7 +69,7 @@ impl Adapted {
         }
         if !items(addresses).filter_map(Value::as_str).any(includes_loopback) {
             warnings.push(format!(
-                "the site of {service} does not listen on 127.0.0.1, so its certificate cannot be checked. Remove the directive `bind`, and restrict access with a firewall"
+                "the site of {service} does not listen on 127.0.0.1, so its certificate cannot be checked. First restrict access with a firewall, and only then remove the directive `bind`"
             ));
         }
         warnings
