@@ -87,6 +87,8 @@ pub enum Request<'a> {
     FindPackages(&'a [&'a str]),
     RefreshPackages,
     InstallPackages(&'a [&'a str]),
+    /// Closes the folder of the sites to all but root and Caddy's group, or reports `unprotected`.
+    ProtectSites,
     ImportSites,
     RemoveImport,
     ReloadCaddy {
@@ -210,6 +212,7 @@ impl<'a> Request<'a> {
             Self::FindPackages(names) => line("find-packages", &names.join(" ")),
             Self::RefreshPackages => line("refresh-packages", ""),
             Self::InstallPackages(names) => line("install-packages", &names.join(" ")),
+            Self::ProtectSites => line("protect-sites", ""),
             Self::ImportSites => line("import-sites", ""),
             Self::RemoveImport => line("remove-import", ""),
             Self::ReloadCaddy { starts } => line("reload-caddy", flag(*starts, "start")),

@@ -46,6 +46,18 @@ pub fn confirm<'a>(
     if is_in_use && may_ask { session.confirm("reload Caddy") } else { Ok(()) }
 }
 
+/// Directives may have passwords, so only root and Caddy may read them.
+pub fn protect_directives(session: &Session, host: &Host) -> Result<(), Failure> {
+    let report = session.run(&host.ssh, "protect the directives", &[Request::ProtectSites])?;
+    if report.get("unprotected").is_some() {
+        session.warn(&format!(
+            "{}: every account may be able to read the directives in {SITES_DIR}. Give caddy.service a fixed User with its own Group, and run `deployinator setup`",
+            host.name()
+        ));
+    }
+    Ok(())
+}
+
 /// Removes all sites that `setup` manages, with their logs. Also uninstalls Caddy if `setup`
 /// installed it and it serves nothing else.
 pub fn remove_sites(session: &Session, host: &Host) -> Result<(), Failure> {

@@ -27,6 +27,19 @@ report_adapted() {
     report caddy-adapted "$(run_caddy adapt | grep '"apps":')"
 }
 
+# A dynamic user's group can change at each start. Without a unit, the group is unknown.
+protect_sites() {
+    mkdir -p "$sites"
+    if [ "$(caddy_unit LoadState)" = loaded ] && [ "$(caddy_unit DynamicUser)" != yes ] &&
+        group=$(caddy_unit Group | grep . || id -gn "$(caddy_account)") &&
+        id -Gn "$(caddy_account)" | tr ' ' '\n' | grep -qxF "$group"; then
+        chgrp "$group" "$sites"
+        chmod 750 "$sites"
+    else
+        report unprotected
+    fi
+}
+
 import_sites() {
     grep -qxF "$import_line" "$caddyfile" && return
     [ -z "$(tail -c 1 "$caddyfile")" ] || echo >> "$caddyfile"

@@ -267,6 +267,7 @@ while read -r request argument; do
         find-packages) find_packages $argument ;;
         refresh-packages) refresh_packages ;;
         install-packages) install_packages $argument ;;
+        protect-sites) protect_sites ;;
         import-sites) import_sites ;;
         remove-import) remove_import ;;
         reload-caddy) reload_caddy "$argument" ;;

@@ -184,6 +184,10 @@ pub(super) fn apply(session: &Session, front: &Front) -> Result<Vec<String>, Fai
         };
         session.run(&host.ssh, "change Caddy's unit", &[write, Request::ReloadUnits])?;
     }
+    if front.sites.iter().any(|site| site.directives.is_some()) {
+        reload::protect_directives(session, host)?;
+    }
+
     let files = front.files(caddy.is_recent());
     let mut adapted = caddy.adapted.clone();
     if front.needs_reload(&files) {

@@ -18,6 +18,7 @@ async fn exported_file_builds_the_same_fleet_on_bare_hosts() -> Result<()> {
     run_scenario(2, async |user: &mut Workstation| {
         let internet = Internet::start(user, 0).await?;
         build_with_flags(user).await?;
+        assert_directives_are_private(user).await?;
         let exported = export(user, "prod.toml").await?;
         ensure!(!exported.contains("sesame"), "{exported}");
         let settings = effective_settings(user)?;
@@ -73,6 +74,24 @@ async fn build_with_flags(user: &Workstation) -> Result<()> {
     .await?;
     user.cli_over_ssh("hosts configure private.toml --service web", 0).await?;
     user.cli("policy set policy.toml --service blog --yes", 0).await.map(drop)
+}
+
+async fn assert_directives_are_private(user: &Workstation) -> Result<()> {
+    let readers = || {
+        ["caddy", "web"].map(|account| {
+            let read = format!("runuser -u {account} cat /etc/caddy/deployinator/web.directives");
+            user.shell(0, &read).is_ok()
+        })
+    };
+    assert_eq!(readers(), [true, false]);
+
+    for command in ["setup", "hosts upgrade"] {
+        // The mode of 0.6.0.
+        user.shell(0, "chmod 755 /etc/caddy/deployinator")?;
+        user.cli_over_ssh(command, 0).await?;
+        assert_eq!(readers(), [true, false], "{command}");
+    }
+    Ok(())
 }
 
 async fn export(user: &Workstation, file: &str) -> Result<String> {

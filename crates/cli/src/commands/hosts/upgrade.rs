@@ -31,7 +31,7 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
     let programs = Programs::load(&session, args.programs.as_deref(), &Vec::from_iter(&hosts))
         .await
         .map_err(unchanged)?;
-    let (mut outdated, notes) = plan(&session, hosts, &programs).map_err(unchanged)?;
+    let (mut outdated, notes) = plan(&session, hosts.clone(), &programs).map_err(unchanged)?;
     if args.ssh.dry_run {
         let mut done = Done::plain("hosts upgrade --dry-run")
             .line(format!("plan for fleet {}", session.local.fleet));
@@ -88,6 +88,12 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
             }
         }
     }
+    for host in
+        hosts.iter().filter(|it| it.facts.caddy.sites().any(|it| it.features.has_directives))
+    {
+        provision::caddy::reload::protect_directives(&session, host).map_err(incomplete)?;
+    }
+
     let summary = match lines.len() {
         0 => "no agent was upgraded".to_owned(),
         1 => "upgraded 1 agent".to_owned(),
