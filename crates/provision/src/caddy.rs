@@ -72,7 +72,8 @@ pub struct Caddy {
     pub caddyfile: Option<String>,
     /// The files in [`SITES_DIR`], by name.
     pub files: BTreeMap<String, String>,
-    /// An interrupted `setup` has changed these files, but has not reloaded Caddy.
+    /// An interrupted command has changed these files, or the user a certificate, since Caddy has
+    /// read them.
     pub is_reload_due: bool,
     /// The programs that listen on port 80 or 443.
     pub web_servers: Vec<String>,

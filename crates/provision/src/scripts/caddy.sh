@@ -4,6 +4,7 @@
 caddyfile=/etc/caddy/Caddyfile
 sites=/etc/caddy/deployinator
 logs=/var/log/caddy
+last_reload=/run/deployinator-setup.reloaded
 import_line="import $sites/*.caddy"
 
 inspect_caddy() {
@@ -19,12 +20,23 @@ inspect_caddy() {
         [ ! -f "$file" ] || report caddy-file "$(hex < "$file") ${file##*/}"
     done
     report_adapted
+    [ -z "$(replaced_certificates)" ] || report pending caddy
+}
+
+# The certificate files that have changed since Caddy has read them.
+replaced_certificates() {
+    started=$(TZ=UTC systemctl show -p ExecMainStartTimestamp --value caddy)
+    [ ! -e "$last_reload" ] || set -- -cnewer "$last_reload"
+    printf '%s\n' "${adapted-}" | grep -oE '"(certificate|key)":"/[^"]*' | cut -d'"' -f4 | while read -r file; do
+        find -L "$file" -maxdepth 0 -newerct "$started" "$@" || true
+    done
 }
 
 # Caddy's JSON form of its files shows what users' directives do.
 report_adapted() {
     grep -sq '\.directives$' "$sites"/*.caddy || return 0
-    report caddy-adapted "$(run_caddy adapt | grep '"apps":')"
+    adapted=$(run_caddy adapt | grep '"apps":' || true)
+    report caddy-adapted "$adapted"
 }
 
 # A dynamic user's group can change at each start. Without a unit, the group is unknown.
@@ -117,6 +129,7 @@ reload_caddy() {
     elif [ "$1" = start ]; then
         timeout 100 systemctl enable --quiet --now caddy 2> /dev/null
     fi || reject_configuration "$(caddy_log "$since")"
+    touch "$last_reload"
 }
 
 # Without --force, Caddy only confirms the configuration that it runs.

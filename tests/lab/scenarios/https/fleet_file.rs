@@ -56,6 +56,29 @@ async fn exported_file_builds_the_same_fleet_on_bare_hosts() -> Result<()> {
     .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn setup_loads_a_replaced_certificate() -> Result<()> {
+    run_scenario(1, async |user: &mut Workstation| {
+        let _internet = Internet::start(user, 0).await?;
+        let site = format!("h1 --service web --port 8080 --domain {DOMAIN} {ACME} --install");
+        user.setup(&site, 0).await?;
+
+        fs::write(user.home.join("own.caddy"), "tls /etc/own.crt /etc/own.key\n")?;
+        let site = format!("{site} --directives own.caddy");
+        for issuer in ["first-issuer", "second-issuer"] {
+            let create = format!(
+                "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={issuer} -addext subjectAltName=DNS:{DOMAIN} \
+                 -out /etc/own.crt -keyout /etc/own.key && chown caddy /etc/own.key"
+            );
+            user.shell(0, &create)?;
+            assert_contains(&user.setup(&site, 0).await?, &[issuer])?;
+        }
+        ensure!(!user.setup(&site, 0).await?.contains("configuring Caddy"));
+        Ok(())
+    })
+    .await
+}
+
 async fn build_with_flags(user: &Workstation) -> Result<()> {
     for (name, text) in [
         ("deployinator.toml", manifest(8080).as_str()),
