@@ -347,13 +347,15 @@ async fn site_requests(
             sites.push(request);
         }
     }
-    if let Some(front) = &args.spare_front {
-        for (name, service) in stored.services.iter().filter(|(_, it)| !it.hosts.is_empty()) {
-            if service.active_site().is_some_and(|site| site.fronts.is_empty()) {
-                let mut request = SiteRequest::new(name.clone());
-                request.options.fronts = vec![front.clone()];
-                sites.push(request);
-            }
+    for (name, service) in stored.services.iter().filter(|(_, it)| !it.hosts.is_empty()) {
+        let Some(site) = service.active_site() else { continue };
+        let bare = hosts.iter().filter(|it| it.facts.caddy.site(name).is_none()).map(Host::name);
+        let mut request = SiteRequest::new(name.clone());
+        let fronts = &mut request.options.fronts;
+        fronts.extend(bare.filter(|it| site.fronts.contains(it)));
+        fronts.extend(args.spare_front.clone().filter(|_| site.fronts.is_empty()));
+        if !fronts.is_empty() && sites.iter().all(|it| it.service != *name) {
+            sites.push(request);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Loads and saves the record. Every host has a copy, and the fleet's folder has a spare one.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     hash::{BuildHasher as _, RandomState},
     io::ErrorKind,
@@ -147,6 +147,9 @@ pub struct Transaction {
     imported: FleetRecord,
     /// The inspected hosts, each with its copy.
     pub hosts: Vec<Host>,
+    /// These keep their copies until they have all their files. With a newer copy, their old files
+    /// would count as edits.
+    pub(crate) outdated: BTreeSet<HostId>,
 }
 
 impl Transaction {
@@ -183,6 +186,7 @@ impl Transaction {
         let mut voters = members.clone();
         voters.retain(|host| session.members.is_err() || session.is_member(&host.name()));
         let mut stored = FleetRecord::choose(spare(session)?, &voters);
+        let chosen = stored.serial;
         for host in voters {
             if let Some(copy) = host.facts.record.as_ref().filter(|it| it.serial > stored.serial) {
                 session.warn_once(&format!(
@@ -193,10 +197,26 @@ impl Transaction {
         }
         members.retain(|host| !stored.is_returning(host));
 
-        let mut record = stored.clone();
+        // A host is behind only the content that was chosen, whatever serial another one has.
+        let mut record = FleetRecord { serial: chosen, ..stored.clone() };
         refresh(&mut record);
+        members.retain(|host| !record.is_returning(host));
         let expected = record.clone();
         record.import(&members);
+        record.serial = stored.serial;
+
+        let outdated = members.iter().filter(|it| expected.is_outdated(it)).map(|it| it.name());
+        let outdated: BTreeSet<HostId> = outdated.collect();
+        if !outdated.is_empty() {
+            let mut found = FleetRecord { serial: 0, ..record.clone() };
+            found.import(&members);
+            let mut lines = view::describe(&view::differences(&found, &record));
+            lines.insert(0, format!(
+                "outdated settings, as after a restore from a snapshot, stay on {} until `deployinator recover` or `deployinator setup` has run",
+                crate::join(&outdated)
+            ));
+            session.warn_once(&lines.join("\n  "));
+        }
         let edits = view::describe(&view::differences(&expected, &record));
         if !expected.hosts.is_empty() && !edits.is_empty() {
             session.progress("keeping these changes, which were made on the hosts:");
@@ -215,7 +235,7 @@ impl Transaction {
         }
 
         record.stamp(&stored);
-        Ok(Self { imported: record.clone(), record, hosts: hosts.to_vec() })
+        Ok(Self { imported: record.clone(), record, hosts: hosts.to_vec(), outdated })
     }
 
     /// Adds facts to the imported record. Call it before any edit.
@@ -242,7 +262,8 @@ impl Transaction {
 
     /// Whether every host has the record as it is.
     pub fn is_saved(&self) -> bool {
-        self.hosts.iter().all(|host| host.facts.record == Some(self.record.copy_for(&host.name())))
+        let mut current = self.hosts.iter().filter(|host| !self.outdated.contains(&host.name()));
+        current.all(|host| host.facts.record == Some(self.record.copy_for(&host.name())))
     }
 
     /// Claims the hosts, so that a colleague's concurrent command stops. Also saves the import,
@@ -303,7 +324,9 @@ impl Transaction {
             let text = copy.encode();
             let mut requests = vec![Request::Claim(&claim)];
             // The agent creates its state directory.
-            if is_final || (host.facts.has_state && host.facts.record.as_ref() != Some(&copy)) {
+            let is_due =
+                is_final || (host.facts.has_state && host.facts.record.as_ref() != Some(&copy));
+            if is_due && !self.outdated.contains(&host.name()) {
                 for (path, content) in [(sites_path, &sites), (HOST_PATH.to_owned(), &text)] {
                     requests.push(Request::Write {
                         path,

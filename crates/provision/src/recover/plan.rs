@@ -32,6 +32,7 @@ pub enum Step {
     KeepOut(HostId),
     Rejoin,
     TakeBack(HostId),
+    Update(HostId),
     Grant { host: HostId, service: ServiceName, secrets: String },
     MoveSite { urls: String, front: HostId },
     ApplyRecord,
@@ -55,6 +56,7 @@ impl fmt::Display for Step {
             Self::KeepOut(host) => format!("keep {host} out if it returns"),
             Self::Rejoin => "let any host that has lost its log join again, with the secrets that it had".into(),
             Self::TakeBack(host) => format!("take {host} back, with the settings that it has missed"),
+            Self::Update(host) => format!("give {host} the settings, roles and sites that it has missed; install Caddy and runc if it has lost a site"),
             Self::Grant { host, service, secrets } => format!("grant {host} the secrets of {service}: {secrets}"),
             Self::MoveSite { urls, front } => format!("serve {urls} from {front}, with its stored options; install Caddy and runc if needed. Point its DNS records to {front} first"),
             Self::ApplyRecord => "update the hosts' lists and Caddy's sites; a reload of Caddy closes WebSockets".into(),
@@ -70,6 +72,7 @@ pub struct Plan {
     pub notes: Vec<String>,
     pub new_ca: Option<replace_ca::Plan>,
     pub(super) ca: Option<String>,
+    pub(super) installs_caddy: bool,
     /// The hosts that have stayed in the fleet.
     pub(super) survivors: Vec<Surveyed>,
     pub(super) returning: Vec<Surveyed>,
@@ -84,13 +87,9 @@ impl Plan {
         self.hosts().any(|it| it.name == *name)
     }
 
-    /// Names the hosts that are up, do not follow the log or the record, and are not repaired by
+    /// Names the hosts that are up, do not follow the log, and are not repaired by
     /// this plan. They do not delay another repair.
-    pub(super) fn check_bystanders(
-        &mut self,
-        status: &StatusResponse,
-        serial: u64,
-    ) -> Result<(), Failure> {
+    pub(super) fn check_bystanders(&mut self, status: &StatusResponse) -> Result<(), Failure> {
         let mut problems = Vec::new();
         for Surveyed { name, host, .. } in &self.survivors {
             if status.hosts_with_notice(Notice::LAGGING).any(|it| it == name.as_str()) {
@@ -104,17 +103,6 @@ impl Plan {
         for name in status.hosts_with_notice(Notice::RETURNED) {
             if self.hosts().all(|it| it.name.as_str() != name) {
                 problems.push((format!("{name} {}", Notice::RETURNED), lost_host_hint(name)));
-            }
-        }
-
-        let has_outage = status.services.iter().any(super::is_down)
-            || status.hosts_with_notice(Notice::NO_VISITORS).next().is_some();
-        for Surveyed { name, host, .. } in &self.survivors {
-            let is_outdated = host.facts.record.as_ref().is_some_and(|it| it.serial < serial);
-            if has_outage && is_outdated && self.steps.is_empty() {
-                let cause = format!("a service is down, and {name} has outdated settings");
-                let next = "review the changes with `deployinator setup --dry-run`, then run `deployinator setup`";
-                problems.push((cause, next.into()));
             }
         }
 

@@ -200,6 +200,14 @@ impl Planner<'_> {
             let is_down =
                 !caddy.is_running && caddy.imports_sites() && caddy.sites().next().is_some();
             steps.extend(is_down.then(|| Step::StartCaddy(name.clone())));
+            let record = &self.survey.record;
+            if record.is_outdated(host)
+                || record.served_sites().any(|it| it.lagging.contains_key(name))
+            {
+                steps.insert(Step::Update(name.clone()));
+                self.plan.installs_caddy |= caddy.version.is_none()
+                    && record.served_sites().any(|it| it.fronts.contains(name));
+            }
             self.plan.survivors.push(surveyed.clone());
         }
 
@@ -398,7 +406,10 @@ impl Planner<'_> {
         for (name, service) in &self.survey.record.services {
             let Some(site) = service.active_site() else { continue };
             let urls = site.options.urls();
-            if self.plan.hosts().any(|it| it.host.facts.caddy.site(name).is_some()) {
+            let record = &self.survey.record;
+            if self.plan.hosts().any(|it| record.merged_site(&it.host, name).is_some())
+                || self.plan.returning.iter().any(|it| it.host.facts.caddy.site(name).is_some())
+            {
                 let dropped = site.fronts.iter().filter(|it| !names.contains(it));
                 self.plan.notes.extend(
                     dropped.map(|it| format!("stop sending the visitors of {urls} to {it}")),
@@ -458,7 +469,7 @@ impl Planner<'_> {
             plan.steps.insert(Step::ApplyRecord);
         }
         plan.steps.extend(choice(&reference.agent.status, args)?);
-        plan.check_bystanders(&reference.agent.status, self.survey.record.serial)?;
+        plan.check_bystanders(&reference.agent.status)?;
         Ok(plan)
     }
 }

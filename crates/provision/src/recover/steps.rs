@@ -40,6 +40,7 @@ pub async fn apply(
         open_ports: args.open_ports,
         programs: args.programs.clone(),
         timeout: args.timeout,
+        https: Https { install: plan.installs_caddy, ..Https::default() },
         ..Setup::default()
     };
     session.local.record.is_recovering |=

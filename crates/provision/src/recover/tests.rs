@@ -155,15 +155,14 @@ fn lagging_member_gets_a_new_log_if_named() {
 }
 
 #[test]
-fn outdated_host_is_named_while_a_service_is_down() {
+fn host_is_updated_only_if_it_has_missed_a_file() {
     let mut survey = fleet(2);
     survey.hosts[0].host.facts.record = Some(survey.record.clone());
     survey.record.serial += 1;
     assert_eq!(plan(&survey, "").unwrap(), []);
 
-    let down = v1::ServiceStatus { completed: Some(Default::default()), ..Default::default() };
-    survey.hosts.iter_mut().for_each(|it| it.agent.status.services.push(down.clone()));
-    assert_refused(&survey, "", "`deployinator setup`");
+    survey.record.files.0.insert("new.toml".into(), String::new());
+    assert_eq!(plan(&survey, "").unwrap(), [Update(h(1)), ApplyRecord]);
 }
 
 #[test]

@@ -103,6 +103,7 @@ async fn commit(session: &Session, plan: &Plan, inputs: &mut Inputs) -> Result<(
     let status = session.client.clone().verbatim().status(None).await?;
     let transaction = &mut inputs.transaction;
     transaction.record = plan.record.clone();
+    transaction.outdated.clear();
     policy::observe(session, &status, &mut transaction.record);
     transaction.commit(session)?;
 

@@ -42,6 +42,11 @@ impl Planner<'_> {
             }
             if front.is_requested() {
                 front.warnings = preflight::check(&front, self.args.https.install)?;
+            } else if host.facts.caddy.version.is_none()
+                && front.sites.iter().any(|it| front.adds_site(it))
+            {
+                let next = "install it, with its sites: `deployinator recover`";
+                return Err(host.refusal("it is a front host, but has lost Caddy", next));
             }
             if front.sites.iter().any(|it| it.is_requested && it.peers.len() >= FRONT_LIMIT) {
                 let text = "more than three front hosts can exceed Let's Encrypt's limits; drop one with `--no-front NAME`";
