@@ -19,7 +19,7 @@ use crate::{
     lost_host_hint,
     options::{Destination, SshArgs},
     resolve,
-    ssh::Ssh,
+    ssh::{Ssh, Transport},
 };
 
 /// Shows the progress of one transfer. It gets the bytes so far, and the total.
@@ -49,7 +49,7 @@ pub struct Session {
     /// The hosts of the cluster, or the reason why it does not answer.
     pub members: Result<Vec<(HostId, SocketAddr)>, String>,
     pub(crate) frontend: Box<dyn Frontend>,
-    pub(crate) ssh: Ssh,
+    pub(crate) ssh: Box<dyn Transport>,
     /// From `--agent`.
     pub(crate) extra_agents: Vec<String>,
     has_new_ssh_config: Cell<bool>,
@@ -86,7 +86,7 @@ impl Session {
             local,
             members: Err("it has no hosts".to_owned()),
             frontend,
-            ssh: Ssh::new(config),
+            ssh: Box::new(Ssh::new(config)),
             extra_agents,
             warnings: RefCell::default(),
             claims: RefCell::default(),

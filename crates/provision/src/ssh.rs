@@ -126,6 +126,21 @@ impl Report {
     }
 }
 
+/// The way to the hosts. Tests replace it with hosts in memory.
+pub(crate) trait Transport {
+    /// Resolves an SSH alias to its DNS name or address.
+    fn hostname(&self, host: &Destination) -> Option<String>;
+    /// Whether the host is reached through a jump host or another proxy.
+    fn uses_proxy(&self, host: &Destination) -> bool;
+    fn run(
+        &self,
+        host: &Destination,
+        action: &str,
+        requests: &[Request<'_>],
+        meter: Meter,
+    ) -> Result<Report, HostError>;
+}
+
 pub(crate) struct Ssh {
     config: Option<PathBuf>,
     /// The folder of the sockets of shared connections.
@@ -178,16 +193,6 @@ impl Ssh {
         command
     }
 
-    /// Resolves an SSH alias to its DNS name or address.
-    pub(crate) fn hostname(&self, host: &Destination) -> Option<String> {
-        self.setting(host, &["hostname"])
-    }
-
-    /// Whether `ssh` reaches the host through a jump host or another proxy.
-    pub(crate) fn uses_proxy(&self, host: &Destination) -> bool {
-        self.setting(host, &["proxyjump", "proxycommand"]).is_some_and(|proxy| proxy != "none")
-    }
-
     fn setting(&self, host: &Destination, keys: &[&str]) -> Option<String> {
         let output = self.command().args(["-G", "--", &host.to_string()]).output().ok()?;
         let settings = String::from_utf8_lossy(&output.stdout);
@@ -197,8 +202,18 @@ impl Ssh {
             .find(|(key, _)| keys.contains(key));
         found.map(|(_, value)| value.to_owned())
     }
+}
 
-    pub(crate) fn run(
+impl Transport for Ssh {
+    fn hostname(&self, host: &Destination) -> Option<String> {
+        self.setting(host, &["hostname"])
+    }
+
+    fn uses_proxy(&self, host: &Destination) -> bool {
+        self.setting(host, &["proxyjump", "proxycommand"]).is_some_and(|proxy| proxy != "none")
+    }
+
+    fn run(
         &self,
         host: &Destination,
         action: &str,
