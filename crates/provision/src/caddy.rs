@@ -198,12 +198,6 @@ impl Caddy {
         self.caddyfile.as_ref().is_some_and(is_own) && self.other_files().is_empty()
     }
 
-    /// Whether removing the sites of the services that `loses_site` selects would also uninstall
-    /// Caddy.
-    pub fn is_uninstalled_with(&self, loses_site: impl Fn(&ServiceName) -> bool) -> bool {
-        self.is_ours() && self.sites().all(|site| loses_site(&site.service))
-    }
-
     /// Whether an earlier `setup` installed Caddy without the systemd drop-in that restarts it
     /// after a crash. Only the Caddyfile's first line is compared, because the user may have
     /// added sites since.
@@ -229,10 +223,9 @@ mod tests {
         let files = ["web", "blog"].map(file).into();
         let mut caddy =
             Caddy { caddyfile: Some(OWN_CADDYFILE.to_owned()), files, ..Caddy::default() };
-        assert!(caddy.is_uninstalled_with(|_| true));
-        assert!(!caddy.is_uninstalled_with(|service| service.as_str() == "web"));
+        assert!(caddy.is_ours());
         caddy.caddyfile = Some(IMPORT_LINE.to_owned());
-        assert!(!caddy.is_uninstalled_with(|_| true));
+        assert!(!caddy.is_ours());
     }
 
     #[test]

@@ -1,24 +1,20 @@
 //! Changes the hosts' configuration files: checks a draft on every host, applies it to one host at
 //! a time, and restores the old files on a host where that fails.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use api::{Exit, Failure};
 use atomicfile::PRIVATE;
 use config::Settings;
-use model::{HostId, Role, ServiceName, orphan_notice};
+use model::{Role, ServiceName, orphan_notice};
 
 use crate::{
-    Report, Request, Session, cluster, collect_all,
+    Report, Request, Session, collect_all,
     facts::Host,
     files::{CONFIG_DIR, ConfigFiles},
-    incomplete, join,
-    record::Transaction,
     request::Action,
 };
 
-/// How long the changed hosts may take to report to the leader.
-const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The configuration keys that may not be edited, because a different value would cut the host off
 /// from its fleet.
 pub(crate) const FIXED_KEYS: [&str; 6] = [
@@ -31,6 +27,7 @@ pub(crate) const FIXED_KEYS: [&str; 6] = [
 ];
 
 /// The new configuration of one host.
+#[derive(Clone)]
 pub struct Edit {
     pub host: Host,
     pub after: ConfigFiles,
@@ -48,7 +45,7 @@ impl Edit {
             Failure::new(
                 Exit::Rejected,
                 format!("invalid configuration: {problems}"),
-                Some("correct the file"),
+                Some("correct the file; change one that the hosts have with `deployinator hosts configure FILE`"),
             )
         })?;
         if let Some(key) =
@@ -92,43 +89,20 @@ impl Edit {
         self.host.facts.files.0 != self.after.0 || self.host.facts.is_refresh_due
     }
 
-    /// The services whose site must follow this edit.
-    pub fn changed_sites(&self) -> Vec<ServiceName> {
+    /// Whether a site must follow this edit, or the host needs a new service's account.
+    pub(crate) fn needs_fleet(&self) -> bool {
         let files = &self.host.facts.files;
         let before = files.settings().map(|it| it.services).unwrap_or_default();
         let target =
             |it: &config::Service| (it.address, it.instances, it.beside, it.balancer.clone());
-        let mut names = files.service_names();
-        names.retain(|name| {
-            files.0.contains_key(&config::https_file(name.as_str()))
+        let moves = |name: &ServiceName| {
+            [files, &self.after]
+                .iter()
+                .any(|it| it.0.contains_key(&config::https_file(name.as_str())))
                 && before.get(name).map(target) != self.settings.services.get(name).map(target)
-        });
-        names
-    }
-
-    /// The keys that change, with their old and new values.
-    fn difference(&self) -> Vec<String> {
-        let before = &self.host.facts.files;
-        let old = before.keys();
-        let new = self.after.keys();
-        let mut lines = Vec::new();
-        for key in before.changed_keys(&self.after) {
-            for (sign, value) in [('-', old.get(&key)), ('+', new.get(&key))] {
-                lines.extend(value.map(|value| {
-                    format!(
-                        "{sign} {key} = {}",
-                        if crate::files::is_secret(&key, value) { "(hidden)" } else { value }
-                    )
-                }));
-            }
-        }
-        if lines.is_empty() {
-            lines.push(
-                if self.is_change() { "no setting changes" } else { "already up to date" }
-                    .to_owned(),
-            );
-        }
-        lines
+        };
+        files.service_names().iter().any(moves)
+            || !self.after.services().is_subset(&files.services())
     }
 
     /// The requests that change the files from `from` to `to`, and make a running agent load them.
@@ -154,6 +128,18 @@ impl Edit {
     /// Writes the files, which must have passed [`check`]. After a failure, the host gets its old
     /// ones back.
     pub(crate) fn write(&self, session: &Session) -> Result<(), Failure> {
+        if !self.is_change() {
+            return Ok(());
+        }
+        let action = match self.host.facts.is_running {
+            true if self.needs_restart => "restarting the agent; services keep running",
+            true => "reloading the agent",
+            false => "its agent is not running, and will read the files when it starts",
+        };
+        if !self.host.is_new() {
+            session.progress(&format!("{}: {action}", self.host.name()));
+        }
+
         let before = &self.host.facts.files;
         let change = self.requests(session, before, &self.after);
         let undo = self.requests(session, &self.after, before);
@@ -187,24 +173,6 @@ pub(crate) fn apply_or_restore(
     })
 }
 
-/// The differences of all hosts, as lines. Hosts with the same difference share a heading.
-pub fn differences(edits: &[Edit]) -> Vec<String> {
-    let mut groups: Vec<(Vec<String>, Vec<HostId>)> = Vec::new();
-    for edit in edits {
-        let difference = edit.difference();
-        match groups.iter_mut().find(|(known, _)| *known == difference) {
-            Some((_, hosts)) => hosts.push(edit.host.name()),
-            None => groups.push((difference, vec![edit.host.name()])),
-        }
-    }
-    let lines = |(lines, hosts): (Vec<String>, _)| {
-        [format!("{}:", join(hosts))]
-            .into_iter()
-            .chain(lines.into_iter().map(|line| format!("  {line}")))
-    };
-    groups.into_iter().flat_map(lines).collect()
-}
-
 /// Lets each host's own agent check a temporary copy of the new files, and prints the warnings that
 /// are new.
 pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
@@ -236,7 +204,9 @@ pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
 pub fn interruptions(edits: &[Edit]) -> BTreeSet<String> {
     let mut warnings = BTreeSet::new();
     for edit in edits {
-        for name in edit.changed_sites() {
+        let has_site =
+            |name: &ServiceName| edit.after.0.contains_key(&config::https_file(name.as_str()));
+        for name in edit.after.service_names().into_iter().filter(has_site) {
             let ports = [&edit.host.facts.files, &edit.after]
                 .map(|it| it.service_number(&name, &["balancer", "port"]));
             if let [Some(old), Some(new)] = ports
@@ -249,50 +219,6 @@ pub fn interruptions(edits: &[Edit]) -> BTreeSet<String> {
         }
     }
     warnings
-}
-
-/// Applies the edits to the hosts and to the record.
-pub async fn apply(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
-    Transaction::open(session, edits.iter().map(|edit| &edit.host))?.apply(session, edits).await
-}
-
-impl Transaction {
-    pub async fn apply(&mut self, session: &Session, edits: &[Edit]) -> Result<(), Failure> {
-        self.begin(session).map_err(crate::unchanged)?;
-        self.edit(edits);
-        write(session, edits).await?;
-        self.commit(session).map_err(incomplete)
-    }
-}
-
-/// Writes the edits in order. A host that rejects its edit gets its old files back, and later hosts
-/// are left alone.
-pub async fn write(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
-    let changes: Vec<&Edit> = edits.iter().filter(|edit| edit.is_change()).collect();
-    for (index, edit) in changes.iter().enumerate() {
-        let host = &edit.host;
-        let action = match host.facts.is_running {
-            true if edit.needs_restart => "restarting the agent; services keep running",
-            true => "reloading the agent",
-            false => "its agent is not running, and will read the files when it starts",
-        };
-        session.progress(&format!("{}: {action}", host.name()));
-        let Err(failure) = edit.write(session) else { continue };
-        let mut lines = vec![failure.text.clone()];
-        if index > 0 {
-            lines.push(format!(
-                "these keep the new one: {}",
-                join(changes[..index].iter().map(|it| it.host.name()))
-            ));
-        }
-        return Err(incomplete(Failure { text: lines.join("\n  "), ..failure }));
-    }
-    let running: Vec<_> =
-        changes.iter().filter(|it| it.host.facts.is_running).map(|it| &it.settings).collect();
-    if session.members.is_ok() && !running.is_empty() {
-        cluster::wait(session, &running, READY_TIMEOUT).await?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -318,22 +244,6 @@ mod tests {
             facts: Facts { files, ports_in_use: vec![9100], ..Facts::default() },
         };
         Edit::new(host, after, Some("ann"))
-    }
-
-    #[test]
-    fn diff_lists_changed_keys_and_hides_variables() {
-        let text = "service.web = { run = false, port = 8080, environment.TOKEN = 'hunter2' }";
-        let edits =
-            [edit("h1", text), edit("h2", "# nothing"), edit("h3", text)].map(Result::unwrap);
-        let expected = [
-            "h1, h3:",
-            "  + service.web.environment.TOKEN = (hidden)",
-            "  - service.web.run = true",
-            "  + service.web.run = false",
-            "h2:",
-            "  no setting changes",
-        ];
-        assert_eq!(differences(&edits), expected);
     }
 
     #[test]

@@ -59,6 +59,11 @@ impl Host {
         !is_ours && (facts.ca.is_some() || facts.has_state || facts.is_running || !self.is_new())
     }
 
+    /// A lost host's name may now lead to a bare machine, or to one of another fleet.
+    pub(crate) fn is_set_up(&self, ca: Option<&str>) -> bool {
+        !self.is_new() && !self.is_foreign(ca)
+    }
+
     /// Names the host's fleet for messages, such as "fleet prod (saved here as shop)".
     pub fn describe_fleet(&self) -> String {
         match (self.facts.fleet(), &self.facts.saved_as) {

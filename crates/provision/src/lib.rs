@@ -16,6 +16,7 @@ mod failures;
 pub mod files;
 mod firewall;
 pub mod fleet_file;
+mod inspect;
 pub mod local;
 mod lost_hosts;
 mod network;
@@ -36,6 +37,7 @@ pub use self::{
     network::resolve,
     request::Request,
     session::{Frontend, Meter, Session},
+    setup::change::{Change, Scope},
     ssh::{HostError, Report},
 };
 

@@ -97,10 +97,6 @@ pub struct Setup {
     /// How long to wait for all hosts to join the cluster, and for a certificate.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
-    /// This run is the last step of another command, which has already asked the user for
-    /// confirmation.
-    #[arg(skip)]
-    pub is_update: bool,
     #[command(flatten)]
     pub ssh: SshArgs,
     #[command(flatten)]
@@ -148,9 +144,6 @@ pub struct Https {
     /// Remove the service's domains from Caddy, and its balancer from the hosts.
     #[arg(long, conflicts_with_all = ["domains", "maintenance_page"])]
     pub no_domain: bool,
-    /// Set by `remove`: the services that have left the fleet, whose sites go too.
-    #[arg(skip)]
-    pub removed: Option<Vec<ServiceName>>,
     #[command(flatten)]
     pub features: FeatureArgs,
 }

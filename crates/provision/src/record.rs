@@ -7,6 +7,7 @@
 //! Settings are kept as whole files, because their names decide which value wins.
 
 mod derive;
+mod edit;
 mod import;
 mod store;
 pub(crate) mod view;
@@ -127,7 +128,7 @@ impl FleetRecord {
     }
 
     /// A host's files, without the derived ones.
-    pub(crate) fn files_of(&self, host: &HostId) -> ConfigFiles {
+    pub fn files_of(&self, host: &HostId) -> ConfigFiles {
         let mut files = self.shared_files(&self.services_of(host));
         files.0.extend(self.host(host).into_iter().flat_map(|it| it.files.0.clone()));
         files

@@ -133,7 +133,7 @@ async fn change_hosts(session: &mut Session, plan: &Plan) -> Result<(), Failure>
     // An agent cannot check a configuration while its only CA has expired, so this comes after the
     // certificates.
     edits::check(session, &plan.edits)?;
-    for edit in plan.edits.iter().filter(|edit| edit.is_change()) {
+    for edit in &plan.edits {
         edit.write(session)?;
     }
     wait_for_reload(session, plan).await;

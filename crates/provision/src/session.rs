@@ -158,6 +158,14 @@ impl Session {
         self.members.iter().flatten().any(|(member, _)| member == name)
     }
 
+    /// The cluster's status, unsanitized. Empty if the cluster did not answer at the start.
+    pub(crate) async fn status(&self) -> Result<api::v1::StatusResponse, Failure> {
+        match self.members {
+            Ok(_) => Ok(self.client.clone().verbatim().status(None).await?),
+            Err(_) => Ok(Default::default()),
+        }
+    }
+
     /// Fails unless the cluster answers.
     pub fn require_cluster(&self) -> Result<(), Failure> {
         let Err(reason) = &self.members else { return Ok(()) };
@@ -203,15 +211,13 @@ impl Session {
         self.local.record.hosts.iter().filter(is_current).cloned().collect()
     }
 
-    /// Inspects hosts of earlier runs. An error says how to go on without a host that is gone.
-    pub fn inspect_recorded(&self, hosts: &[RecordedHost]) -> Result<Vec<Host>, Failure> {
-        collect_all(hosts.iter().map(|RecordedHost { name, ssh, .. }| {
-            self.inspect(ssh, None).map_err(|failure| {
-                let remedy = lost_host_hint(name);
-                let next = failure.next.into_iter().chain([remedy]).collect::<Vec<_>>().join("; ");
-                Failure { next: Some(next), ..failure }
-            })
-        }))
+    /// Inspects a host of earlier runs. An error says how to go on if it is gone.
+    pub fn inspect_known(&self, host: &RecordedHost) -> Result<Host, Failure> {
+        self.inspect(&host.ssh, None).map_err(|failure| {
+            let hints: Vec<_> =
+                failure.next.into_iter().chain([lost_host_hint(&host.name)]).collect();
+            Failure { next: Some(hints.join("; ")), ..failure }
+        })
     }
 
     /// Fails if the cluster has a host that `setup.json` does not list, because a command would
@@ -263,10 +269,10 @@ impl Session {
                 Some("add them: `deployinator setup HOST...`"),
             ));
         }
-        let hosts = self.inspect_recorded(&selected)?;
+        let hosts = collect_all(selected.iter().map(|host| self.inspect_known(host)))?;
         let ca = self.local.ca_certificate()?;
         collect_all(hosts.into_iter().zip(&selected).map(|(host, RecordedHost { name, .. })| {
-            if host.is_new() || host.is_foreign(ca.as_deref()) || host.name() != *name {
+            if !host.is_set_up(ca.as_deref()) || host.name() != *name {
                 let next = match self.members {
                     Ok(_) => lost_host_hint(name),
                     Err(_) if host.is_new() => RECOVER_HINT.to_owned(),

@@ -89,7 +89,7 @@ async fn assert_configure_applies(user: &Workstation, load: &SiteLoad) -> Result
     let before = user.snapshot()?;
     assert_contains(
         &user.cli_over_ssh("hosts configure site.toml --dry-run", 0).await?,
-        &["h1, h2, h3:", "+ metrics.listen"],
+        &["(h1, h2, h3)", "+ metrics.listen"],
     )?;
     ensure!(user.snapshot()? == before, "the dry run made changes");
     user.cli_over_ssh("hosts configure site.toml", 0).await?;

@@ -7,13 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::{Exit, Operation, v1};
 use model::{HostId, fleet::Ban};
 use provision::{
-    Session,
+    Change, Scope, Session,
     certificates::{self, stored, stored_key},
-    collect_all,
-    edits::{self, Edit},
+    edits::Edit,
     facts::Host,
-    files::{self, FLEET_FILE},
-    incomplete,
+    files, incomplete,
     local::CERTIFICATE_DAYS,
     unchanged,
 };
@@ -47,8 +45,9 @@ pub(super) async fn run(context: &mut Context, args: People) -> Result<u8, Failu
 
 async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
     let AddPerson { name, key, ssh, .. } = args;
-    let session = session::existing(context, ssh, FALLBACK_HINT).await?;
-    let edits = plan_addition(&session, args).await.map_err(unchanged)?;
+    let mut session = session::existing(context, ssh, FALLBACK_HINT).await?;
+    let mut change = plan_addition(&session, args).await.map_err(unchanged)?;
+    let edits = change.edits.clone();
     let folder = session.local.certificates(Kind::Person).join(name.as_str());
     let replaced = stored_key(&folder).filter(|old| key.is_some_and(|new| new != *old));
     let before: BTreeSet<String> =
@@ -70,13 +69,14 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
         let mut done = Done::plain("people add --dry-run")
             .line(format!("plan for fleet {}", session.local.fleet));
         done.details.extend(
-            edits::differences(&edits)
+            change
+                .differences()
                 .into_iter()
                 .chain(key.map(|_| format!("issue a certificate for {name}"))),
         );
         return context.finish(&session::dry_run(done));
     }
-    edits::apply(&session, &edits).await?;
+    change.apply(&mut session).await?;
     let mut done = Done::plain("people add")
         .line(format!("{name} has the role {after} in fleet {}", session.local.fleet))
         .line(format!(
@@ -107,7 +107,7 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
     context.finish(&done)
 }
 
-async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>, Failure> {
+async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Change, Failure> {
     let AddPerson { name, role, services, key, .. } = args;
     let refuse = |text: String, next: &str| Err(Failure::new(Exit::Rejected, text, Some(next)));
     let folder = session.local.certificates(Kind::Person).join(name.as_str());
@@ -154,62 +154,58 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>,
             "list their services: `deployinator hosts list`",
         );
     }
-    let services = scope(&hosts, args)?;
-    let mut entry = Table::from_iter([("role".to_owned(), role.as_str().into())]);
-    let names: Vec<Value> = services.iter().map(|service| service.as_str().into()).collect();
-    entry.extend((!names.is_empty()).then(|| ("services".to_owned(), names.into())));
-    let text = Table::from_iter([(
-        "people".to_owned(),
-        Table::from_iter([(name.to_string(), entry.into())]).into(),
-    )]);
-    let own_name = session.local.own_name();
-    let edits = collect_all(hosts.into_iter().map(|host| {
-        let mut after = host.facts.files.clone();
-        after.0.insert(files::person_file(name), text.to_string());
-        let edit = Edit::new(host, after, own_name.as_deref())?;
-        if edit
-            .settings
-            .people
-            .get(name.as_str())
-            .is_none_or(|it| it.role != *role || it.services != services)
-        {
-            let cause = format!(
-                "{} also sets the role or the services of {name}",
-                other_files(&edit, name)
-            );
-            return Err(edit.host.refusal(
-                &cause,
-                "change that file, and apply it with `deployinator hosts configure FILE`",
-            ));
+
+    let mut services = BTreeSet::new();
+    let change = Change::prepare(session, &args.ssh, (&hosts, Scope::Hosts), |record, names| {
+        // An outdated host must not bring wider rights back.
+        services = scope(names.iter().map(|host| record.files_of(host)), args)?;
+        let mut entry = Table::from_iter([("role".to_owned(), role.as_str().into())]);
+        let list: Vec<Value> = services.iter().map(|service| service.as_str().into()).collect();
+        entry.extend((!list.is_empty()).then(|| ("services".to_owned(), list.into())));
+        let people = Table::from_iter([(name.to_string(), entry.into())]);
+        let text = Table::from_iter([("people".to_owned(), people.into())]).to_string();
+        record.set_file(names, &files::person_file(name), Some(&text));
+        Ok(())
+    });
+    let change = change.await?;
+
+    for edit in &change.edits {
+        let person = edit.settings.people.get(name.as_str());
+        if person.is_none_or(|it| it.role != *role || it.services != services) {
+            let cause =
+                format!("{} also sets the role or the services of {name}", other_files(edit, name));
+            let next = "change that file, and apply it with `deployinator hosts configure FILE`";
+            return Err(edit.host.refusal(&cause, next));
         }
-        Ok(edit)
-    }))?;
-    edits::check(session, &edits)?;
-    Ok(edits)
+    }
+    Ok(change)
 }
 
 /// The services to which the person's new role is limited. Empty means all.
-fn scope(hosts: &[Host], args: &AddPerson) -> Result<BTreeSet<model::ServiceName>, Failure> {
+fn scope(
+    hosts: impl Iterator<Item = files::ConfigFiles>,
+    args: &AddPerson,
+) -> Result<BTreeSet<model::ServiceName>, Failure> {
     if args.all_services || !args.services.is_empty() {
         return Ok(args.services.iter().cloned().collect());
     }
-    if let Some(host) =
-        hosts.iter().find(|host| has_person(host, &args.name) && person(host, &args.name).is_none())
-    {
-        let cause = format!("the present rights of {} cannot be read", args.name);
-        return Err(host.refusal(&cause, "add --service SERVICE, or --all-services"));
+    let name = args.name.as_str();
+    let limits = hosts.filter(|it| it.value(&["people", name]).is_some()).map(|files| {
+        files
+            .value(&["people", name, "services"])
+            .map_or(Some(BTreeSet::new()), |it| it.try_into().ok())
+    });
+    match limits.collect::<Option<BTreeSet<_>>>() {
+        Some(mut limits) if limits.len() <= 1 => Ok(limits.pop_first().unwrap_or_default()),
+        _ => {
+            let text = format!("the hosts limit {name} to different or unreadable services");
+            Err(Failure::new(
+                Exit::Rejected,
+                text,
+                Some("add --service SERVICE, or --all-services"),
+            ))
+        }
     }
-    let mut limits: BTreeSet<_> =
-        hosts.iter().filter_map(|host| Some(person(host, &args.name)?.services)).collect();
-    if limits.len() > 1 {
-        let text = format!("the hosts limit {} to different services", args.name);
-        return Err(Failure::new(
-            Exit::Rejected,
-            text,
-            Some("add --service SERVICE, or --all-services"),
-        ));
-    }
-    Ok(limits.pop_first().unwrap_or_default())
 }
 
 fn person(host: &Host, name: &HostId) -> Option<config::Person> {
@@ -246,7 +242,7 @@ async fn remove(
     context: &mut Context,
     RemovePerson { name, by, ssh }: RemovePerson,
 ) -> Result<u8, Failure> {
-    let session = session::existing(
+    let mut session = session::existing(
         context,
         &ssh,
         "otherwise ban them: `deployinator ban add --person NAME`",
@@ -294,20 +290,28 @@ async fn remove(
             ..failure
         }),
     };
-    let hosts = inspected.unwrap_or_else(|| session.select(&[]));
-    let edits = hosts.and_then(|hosts| plan_removal(&session, hosts, &name)).map_err(after_ban)?;
+    let hosts = inspected.unwrap_or_else(|| session.select(&[])).map_err(after_ban)?;
+    let change = Change::prepare(&session, &ssh, (&hosts, Scope::Hosts), |record, hosts| {
+        record.remove_person(hosts, &name);
+        Ok(())
+    });
+    let mut change = change.await.map_err(after_ban)?;
     let mut done = if ssh.dry_run {
         let done = Done::plain("people remove --dry-run")
             .line(format!("plan for fleet {}", session.local.fleet));
-        edits::differences(&edits).into_iter().fold(done.line(format!("ban {name}")), Done::line)
+        change.differences().into_iter().fold(done.line(format!("ban {name}")), Done::line)
     } else {
-        edits::apply(&session, &edits).await?;
+        change.apply(&mut session).await?;
         session.local.forget(Kind::Person, &name)?;
         Done::plain("people remove")
             .line(format!("{name} is banned, and removed from fleet {}", session.local.fleet))
     };
-    let leftover_files: BTreeSet<String> =
-        edits.iter().map(|edit| other_files(edit, &name)).filter(|it| !it.is_empty()).collect();
+    let leftover_files: BTreeSet<String> = change
+        .edits
+        .iter()
+        .map(|edit| other_files(edit, &name))
+        .filter(|it| !it.is_empty())
+        .collect();
     done.details.extend(
         leftover_files
             .iter()
@@ -329,20 +333,6 @@ async fn read_bans(session: &Session) -> Result<api::v1::ListBansResponse, Failu
         }
         response => response,
     }
-}
-
-fn plan_removal(session: &Session, hosts: Vec<Host>, name: &HostId) -> Result<Vec<Edit>, Failure> {
-    let own_name = session.local.own_name();
-    let edits = collect_all(hosts.into_iter().map(|host| {
-        let mut after = host.facts.files.clone();
-        after.0.remove(&files::person_file(name));
-        if let Some(text) = after.0.get_mut(FLEET_FILE) {
-            *text = text.replace(&files::first_admin_line(name), "");
-        }
-        Edit::new(host, after, own_name.as_deref())
-    }))?;
-    edits::check(session, &edits)?;
-    Ok(edits)
 }
 
 async fn list(context: &mut Context, ssh: &SshArgs) -> Result<u8, Failure> {

@@ -1,6 +1,6 @@
 //! Prints the record as a fleet file, without passwords.
 
-use std::fmt::Write as _;
+use std::{collections::BTreeSet, fmt::Write as _};
 
 use api::{Exit, Failure};
 use model::{HostId, Policy, ServiceName};
@@ -15,15 +15,35 @@ use crate::{
     caddy::SITES_DIR,
     edits::FIXED_KEYS,
     files::{self, CONFIG_DIR, ConfigFiles, service_key},
+    inspect::Inspection,
     record::{FleetRecord, HostRecord, Transaction},
 };
 
 const OMITTED: &str = "is set too, but may have a password.";
 
 pub async fn export(session: &Session) -> Result<String, Failure> {
-    session.require_cluster()?;
-    let mut transaction = Transaction::open(session, &session.select(&[])?)?;
-    let status = session.client.clone().verbatim().status(None).await?;
+    let inspection = Inspection::complete(session, Vec::new())?;
+    let mut transaction = Transaction::open(session, &inspection.hosts)?;
+    let mut unread: BTreeSet<_> = session.current_hosts().into_iter().map(|it| it.name).collect();
+    unread.extend(session.members.iter().flatten().map(|(name, _)| name.clone()));
+    unread.retain(|name| transaction.hosts.iter().all(|it| it.name() != *name));
+    if transaction.hosts.is_empty() || unread.iter().any(|it| transaction.record.host(it).is_none())
+    {
+        inspection.require_all()?;
+        session.check_all_recorded()?;
+        let text = format!("the settings of {} cannot be read", crate::join(unread));
+        return Err(Failure::new(Exit::Rejected, text, Some(crate::RECOVER_HINT)));
+    }
+    for name in unread {
+        session.warn(&format!("{name} does not answer, so the file has its recorded settings"));
+    }
+    if session.members.is_err() {
+        session.warn(
+            "the cluster does not answer, so the file has the recorded policies, which may be old",
+        );
+    }
+
+    let status = session.status().await?;
     transaction.observe(|record| policy::observe(session, &status, record));
     // The serial reveals later changes only if the hosts know it.
     if !transaction.is_saved() {

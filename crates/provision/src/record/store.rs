@@ -18,7 +18,6 @@ use super::{
 };
 use crate::{
     Request, Session,
-    edits::Edit,
     facts::Host,
     files::{self, ConfigFiles},
     local::failed,
@@ -144,7 +143,7 @@ impl FleetRecord {
 pub struct Transaction {
     pub record: FleetRecord,
     /// The record after the import, before any edit.
-    imported: FleetRecord,
+    pub(crate) imported: FleetRecord,
     /// The inspected hosts, each with its copy.
     pub hosts: Vec<Host>,
     /// These keep their copies until they have all their files. With a newer copy, their old files
@@ -153,21 +152,11 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Loads the record for a command that has inspected only some hosts. It skips any other host
-    /// that does not answer.
-    pub fn open<'a>(
-        session: &Session,
-        inspected: impl IntoIterator<Item = &'a Host>,
-    ) -> Result<Self, Failure> {
-        let inspected: Vec<&Host> = inspected.into_iter().collect();
-        let mut hosts = Vec::new();
-        for host in session.current_hosts() {
-            let known = inspected.iter().find(|it| it.name() == host.name).copied().cloned();
-            hosts.extend(known.or_else(|| session.inspect(&host.ssh, None).ok()));
-        }
-        // A lost host's name may now lead to a bare machine, or to one of another fleet.
+    /// Loads the record for a command that adds no host.
+    pub(crate) fn open(session: &Session, hosts: &[Host]) -> Result<Self, Failure> {
         let ca = session.local.ca_certificate()?;
-        hosts.retain(|host| !host.is_new() && !host.is_foreign(ca.as_deref()));
+        let hosts: Vec<_> =
+            hosts.iter().filter(|it| it.is_set_up(ca.as_deref())).cloned().collect();
         Self::load(session, &hosts, |record| {
             record.retain_hosts(|name| session.members.is_err() || session.is_member(name));
         })
@@ -182,7 +171,7 @@ impl Transaction {
     ) -> Result<Self, Failure> {
         let ca = session.local.ca_certificate()?;
         let mut members: Vec<&Host> =
-            hosts.iter().filter(|it| !it.is_new() && !it.is_foreign(ca.as_deref())).collect();
+            hosts.iter().filter(|it| it.is_set_up(ca.as_deref())).collect();
         let mut voters = members.clone();
         voters.retain(|host| session.members.is_err() || session.is_member(&host.name()));
         let mut stored = FleetRecord::choose(spare(session)?, &voters);
@@ -284,9 +273,14 @@ impl Transaction {
         self.save(session, &self.imported.clone(), false)
     }
 
-    pub fn edit(&mut self, edits: &[Edit]) {
-        let known = edits.iter().filter(|edit| self.imported.host(&edit.host.name()).is_some());
-        self.record.set_hosts(known.map(|edit| edit.host.with_files(edit.after.clone())));
+    /// Takes back those of the hosts that the record has dropped.
+    pub(crate) fn readmit<'a>(&mut self, hosts: impl Iterator<Item = &'a Host>) {
+        for host in hosts {
+            if self.record.host(&host.name()).is_none() {
+                self.record.readmit(host);
+                self.outdated.insert(host.name());
+            }
+        }
     }
 
     /// Saves the edited record, once the hosts have its files.

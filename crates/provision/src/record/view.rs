@@ -70,7 +70,7 @@ impl FleetRecord {
     }
 
     /// Each value, and whether it may be shown.
-    fn values(&self) -> BTreeMap<Place, (String, bool)> {
+    fn values(&self, shows_attachments: bool) -> BTreeMap<Place, (String, bool)> {
         let mut values = BTreeMap::new();
         let mut add = |key: String, host: Option<&HostId>, value: String, is_public: bool| {
             let is_shown = is_public && !files::is_secret(&key, &value);
@@ -84,7 +84,7 @@ impl FleetRecord {
             }
             let all = self.derive(host);
             for (name, text) in &all.0 {
-                let is_attachment = files::is_attachment(name);
+                let is_attachment = files::is_attachment(name) && !shows_attachments;
                 for (key, value) in all.only(name).keys() {
                     let is_public =
                         !is_attachment || key.starts_with("people.") || key.ends_with(".user");
@@ -147,8 +147,17 @@ impl SiteRecord {
 }
 
 pub(crate) fn differences(before: &FleetRecord, after: &FleetRecord) -> Vec<Difference> {
-    let before = before.values();
-    let after = after.values();
+    compare(before, after, false)
+}
+
+/// With `shows_attachments`, only values that look like passwords are hidden.
+pub(crate) fn compare(
+    before: &FleetRecord,
+    after: &FleetRecord,
+    shows_attachments: bool,
+) -> Vec<Difference> {
+    let before = before.values(shows_attachments);
+    let after = after.values(shows_attachments);
     let show = |(value, is_shown): &(String, bool)| {
         if *is_shown { value.clone() } else { "(hidden)".to_owned() }
     };

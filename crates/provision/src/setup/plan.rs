@@ -51,7 +51,7 @@ pub(super) enum Refresh {
     Restart,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) record: FleetRecord,
     pub(super) hosts: Vec<HostPlan>,

@@ -65,8 +65,11 @@ async fn debians_caddy_holds_requests() -> Result<()> {
         user.cli_over_ssh("hosts configure drain.toml", 0).await?;
         user.cli_over_ssh("hosts upgrade", 0).await?;
         user.hosts[1].power_off();
-        let repeated = user.cli_over_ssh("hosts configure drain.toml --host h1", 1).await?;
-        assert_contains(&repeated, &["cannot check that Caddy is up to date"])
+        user.cli_over_ssh("hosts configure drain.toml --host h1", 0).await?;
+        assert_contains(&user.setup("--export", 0).await?, &["h2 does not answer", "[host.h2]"])?;
+        fs::write(user.home.join("drain.toml"), "service.web.balancer.port = 7000")?;
+        let refusal = user.cli_over_ssh("hosts configure drain.toml --host h1", 69).await?;
+        assert_contains(&refusal, &["no host was changed"])
     })
     .await
 }

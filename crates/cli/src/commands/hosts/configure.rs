@@ -4,20 +4,18 @@ use std::collections::BTreeSet;
 
 use api::{Exit, v1::StatusResponse};
 use provision::{
-    Session, collect_all,
-    edits::{self, Edit},
+    Change, Scope, Session, collect_all,
+    edits::Edit,
     facts::Host,
     files::{self, ConfigFiles},
-    join,
-    record::Transaction,
-    unchanged,
+    join, unchanged,
 };
 
 use crate::{
     args::Configure,
     commands::{
-        Context, operator_name,
-        shared::{confirm, input, session},
+        Context,
+        shared::{input, session},
     },
     failure::Failure,
     render::{Done, warn},
@@ -40,41 +38,27 @@ const AGENT_KEYS: [&str; 13] = [
     "sources",
 ];
 
-/// The keys of a service that Caddy's files depend on.
-const SITE_KEYS: [&str; 5] = ["address", "balancer", "beside", "instances", "port"];
-
 pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, Failure> {
     let name = file_name(args)?;
     let text = (!args.remove).then(|| read(args)).transpose()?;
     let fallback_hint = "otherwise change the file with the tool that installed the hosts";
     let mut session = session::existing(context, &args.ssh, fallback_hint).await?;
-    let edits = plan(&session, args, (&name, text.as_deref())).await.map_err(unchanged)?;
+    let hosts = select(&session, args, &name).map_err(unchanged)?;
+    let mut change =
+        plan(&session, args, &hosts, (&name, text.as_deref())).await.map_err(unchanged)?;
     let mut done =
         Done::plain(if args.ssh.dry_run { "hosts configure --dry-run" } else { "hosts configure" });
-    let differences = edits::differences(&edits);
-    let changed = changed_service_keys(&edits);
-    let mut transaction = Transaction::open(&session, edits.iter().map(|edit| &edit.host))?;
-    confirm_site_changes(&session, &edits, &transaction.hosts, args).map_err(unchanged)?;
+    let differences = change.differences();
+    let changed = changed_service_keys(&change.edits);
     if args.ssh.dry_run {
         done.details =
             [vec![format!("every host accepts this change of {name}")], differences].concat();
         return context.finish(&session::dry_run(done));
     }
     differences.iter().for_each(|line| session.progress(line));
-    transaction.apply(&session, &edits).await?;
+    let closed_ports = change.apply(&mut session).await?;
 
-    let has_site = transaction.record.services.values().any(|it| it.active_site().is_some());
-    // The check needs every host, so other files must not depend on it.
-    let may_affect_site = text.is_none_or(|text| SITE_KEYS.iter().any(|key| text.contains(key)));
-    let changes_site = match edits.iter().any(|edit| edit.host.facts.files != edit.after) {
-        true => edits.iter().any(|edit| !edit.changed_sites().is_empty()),
-        false => has_site && may_affect_site && provision::setup::is_update_due(&session).await?,
-    };
-    let closed_ports = match changes_site {
-        true => provision::setup::update(&mut session, &operator_name(None)).await?,
-        false => Vec::new(),
-    };
-    let hosts = join(edits.iter().map(|it| it.host.name()));
+    let hosts = join(hosts.iter().map(Host::name));
     let state = if args.remove { "is not on" } else { "is on" };
     done = done.line(format!("{name} {state} {hosts}"));
     let when = if closed_ports.is_empty() { "now" } else { "once those ports are open" };
@@ -124,11 +108,7 @@ fn read(args: &Configure) -> Result<String, Failure> {
     }
 }
 
-async fn plan(
-    session: &Session,
-    args: &Configure,
-    (name, text): (&str, Option<&str>),
-) -> Result<Vec<Edit>, Failure> {
+fn select(session: &Session, args: &Configure, name: &str) -> Result<Vec<Host>, Failure> {
     let mut hosts = session.select(&args.filter.hosts)?;
     if let Some(service) = &args.service {
         hosts.retain(|host| host.facts.files.services().contains(service.as_str()));
@@ -151,22 +131,31 @@ async fn plan(
             "{name} is a file of setup, and this replaces all of it. To change single keys, choose another name"
         ));
     }
-    let own_name = session.local.own_name();
+    Ok(hosts)
+}
+
+async fn plan(
+    session: &Session,
+    args: &Configure,
+    hosts: &[Host],
+    (name, text): (&str, Option<&str>),
+) -> Result<Change, Failure> {
     let status = session.client.status(None).await.ok();
-    let edits = collect_all(hosts.into_iter().map(|host| {
-        let mut after = host.facts.files.clone();
-        after.0.remove(name);
-        after.0.extend(text.map(|text| (name.to_owned(), text.to_owned())));
-        // Derived files must not be all that is left of a service.
-        let mut own = after.clone();
-        own.0.retain(|name, _| !files::is_derived(name));
-        if own.services() != after.services() {
-            after = after.with_only(&own.service_names());
-        }
-        check_services(&host, &after, status.as_ref())?;
-        Edit::new(host, after, own_name.as_deref())
-    }))?;
-    let overridden = edits.iter().flat_map(|Edit { after, .. }| {
+    let change = Change::prepare(session, &args.ssh, (hosts, Scope::Hosts), |record, names| {
+        let before = record.clone();
+        record.set_file(names, name, text);
+        let checked = hosts.iter().map(|host| {
+            check_services(
+                host,
+                [&before, record].map(|it| it.files_of(&host.name())),
+                status.as_ref(),
+            )
+        });
+        collect_all(checked).map(drop)
+    });
+    let change = change.await?;
+
+    let overridden = change.edits.iter().flat_map(|Edit { after, .. }| {
         let merged = after.keys();
         after
             .only(name)
@@ -178,20 +167,18 @@ async fn plan(
     for key in overridden.collect::<BTreeSet<_>>() {
         warn(&format!("{key} has no effect, because a file that sorts after {name} sets it too"));
     }
-    edits::check(session, &edits)?;
-    Ok(edits)
+    Ok(change)
 }
 
 /// Refuses a change that would add a service to this host, or remove the configuration of a service
 /// that still runs.
 fn check_services(
     host: &Host,
-    after: &ConfigFiles,
+    files: [ConfigFiles; 2],
     status: Option<&StatusResponse>,
 ) -> Result<(), Failure> {
     let name = host.name();
-    let before = host.facts.files.services();
-    let after = after.services();
+    let [before, after] = files.map(|it| it.services());
     if let Some(added) = after.difference(&before).next() {
         let next = format!(
             "limit the file to that service's hosts with `--service {added}`; or first add the service: `deployinator setup HOST --service {added}`"
@@ -221,25 +208,6 @@ fn check_services(
         }
         None => Ok(()),
     }
-}
-
-/// Warns of an interruption or a reload before any host changes, while it can still be avoided.
-fn confirm_site_changes(
-    session: &Session,
-    edits: &[Edit],
-    hosts: &[Host],
-    args: &Configure,
-) -> Result<(), Failure> {
-    let interruptions = edits::interruptions(edits);
-    interruptions.iter().for_each(|warning| warn(warning));
-    if !interruptions.is_empty() && !args.ssh.dry_run && confirm::may_ask() {
-        confirm::prompt("interrupt the site")?;
-    }
-
-    let sites: BTreeSet<_> = edits.iter().flat_map(Edit::changed_sites).collect();
-    let fronts =
-        hosts.iter().filter(|host| sites.iter().any(|it| host.facts.caddy.site(it).is_some()));
-    provision::caddy::reload::confirm(session, fronts, !args.ssh.dry_run)
 }
 
 /// The changed settings, as pairs of a service and the first segment of the key.

@@ -35,8 +35,9 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
     let fallback_hint = "this command cannot uninstall a fleet that was installed by hand";
     let mut session = session::existing(context, &args.ssh, fallback_hint).await?;
     context.client = session.client.clone();
-    let Plan { targets, is_whole_fleet, unreached, effects } =
+    let Plan { targets, mut change, unreached, effects } =
         plan::plan(&session, args).await.map_err(unchanged)?;
+    let is_whole_fleet = change.is_none();
     if session.members.is_ok() {
         let status = context.client.status(None).await?;
         check_quorum(&status, "uninstall")?;
@@ -69,11 +70,9 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
         warn(&text);
         confirm::prompt(&action)?;
     }
-    if !is_whole_fleet {
-        // In a fleet of an earlier release, these hosts may have the only copy of a site.
-        provision::edits::apply(&session, &[]).await?;
-    }
-    if is_whole_fleet && session.members.is_ok() {
+    if let Some(change) = &mut change {
+        change.begin(&session).await?;
+    } else if session.members.is_ok() {
         stop_services(context, &session, args).await?;
     }
     let summary = if targets.is_empty() {
@@ -97,11 +96,14 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
         );
         return Err(Failure::new(Exit::Failed, text, Some(&next)));
     }
-    if is_whole_fleet {
+    if let Some(mut change) = change {
+        let next = "fix the cause; then update the lists of hosts: `deployinator setup`";
+        let failed = |failure: Failure| Failure::new(Exit::Failed, failure.text, Some(next));
+        change.finish(&mut session).await.map_err(failed)?;
+        change.verify(&session).await.map_err(failed)?;
+    } else {
         session.local.delete().map_err(incomplete)?;
         done = done.line(format!("fleet {fleet} and its CA are deleted from this machine"));
-    } else {
-        provision::setup::update(&mut session, &operator_name(None)).await?;
     }
     context.finish(&done)
 }

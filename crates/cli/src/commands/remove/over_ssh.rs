@@ -1,22 +1,12 @@
 //! The SSH steps of `remove`, in a fleet that `setup` created: updates configuration files, Caddy
 //! sites and accounts.
 
-use std::collections::BTreeSet;
-
 use api::{
     Operation,
     v1::{Removal, ServiceRequest, StatusResponse},
 };
 use model::{HostId, ServiceName, fleet::Operator};
-use provision::{
-    Request, Session,
-    caddy::reload,
-    collect_all,
-    edits::{self, Edit},
-    facts::Host,
-    join,
-    record::Transaction,
-};
+use provision::{Change, Request, Scope, Session, edits::Edit, join};
 
 use super::plan::Plan;
 use crate::{
@@ -29,17 +19,14 @@ use crate::{
         },
     },
     failure::Failure,
+    render::warn,
 };
 
 pub(super) struct ManagedHosts {
     session: Session,
-    transaction: Transaction,
+    change: Change,
     /// One for each selected host.
     edits: Vec<Edit>,
-    /// The services that have a Caddy site, with their domains.
-    sites: BTreeSet<(ServiceName, String)>,
-    reloads_caddy: bool,
-    hosts_losing_caddy: Vec<HostId>,
 }
 
 impl ManagedHosts {
@@ -56,61 +43,53 @@ impl ManagedHosts {
         session.require_cluster()?;
         // Inspect all hosts, not only the selected ones, because any host may run Caddy for the
         // service.
-        let mut hosts = session.select(&[])?;
-        let transaction = Transaction::open(&session, &hosts)?;
-        let sites = hosts.iter().flat_map(|host| host.facts.caddy.sites());
-        let sites = sites.filter(|site| plan.has_service(site.service.as_str()));
-        let sites: BTreeSet<_> = sites.map(|site| (site.service, join(&site.domains))).collect();
+        let hosts = session.select(&[])?;
         // An interrupted run may have deleted the site's file without reloading Caddy.
-        let reloads_caddy =
-            !sites.is_empty() || hosts.iter().any(|host| host.facts.caddy.is_reload_due);
-        for host in &hosts {
-            if host.facts.caddy.sites().any(|site| plan.has_service(site.service.as_str())) {
-                reload::warn(&session, host);
+        let has_site = hosts.iter().map(|host| &host.facts.caddy).any(|caddy| {
+            caddy.is_reload_due || caddy.sites().any(|it| plan.has_service(it.service.as_str()))
+        });
+        let scope = if has_site { Scope::Fleet { leaving: Vec::new() } } else { Scope::Hosts };
+
+        // `remove` asks its own question.
+        session.is_confirmed.set(true);
+        let args = plan.args;
+        let change = Change::prepare(&session, &args.ssh, (&hosts, scope), |record, hosts| {
+            let selected = hosts.iter().filter(|host| plan.has_host(host.as_str()));
+            record.remove_from(&Vec::from_iter(selected.cloned()), &args.services);
+            for name in args.services.iter().filter(|name| plan.leaves_fleet(name)) {
+                record.remove_service(name, args.delete_data);
             }
-        }
-        let is_lost = |service: &ServiceName| {
-            plan.has_service(service.as_str()) && plan.leaves_fleet(service)
-        };
-        let hosts_losing_caddy = hosts
-            .iter()
-            .filter(|host| host.facts.caddy.is_uninstalled_with(is_lost))
-            .map(Host::name)
-            .collect();
-        hosts.retain(|host| plan.has_host(host.name().as_str()));
-        let edits = collect_all(hosts.into_iter().map(|host| without_services(host, plan)))?;
-        edits::check(&session, &edits)?;
-        Ok(Some(Self { session, transaction, edits, sites, reloads_caddy, hosts_losing_caddy }))
+            Ok(())
+        });
+        let change = change.await?;
+        let mut edits = change.edits.clone();
+        edits.retain(|edit| plan.has_host(edit.host.name().as_str()));
+        Ok(Some(Self { session, change, edits }))
     }
 
     pub(super) fn effects(&self, plan: &Plan<'_>) -> Vec<String> {
-        let lost = self.sites.iter().filter(|(service, _)| plan.leaves_fleet(service));
-        let mut effects: Vec<String> = lost
-            .map(|(_, domains)| {
-                format!("Caddy stops serving {domains}, and its access log is deleted")
-            })
-            .collect();
+        let mut effects = Vec::new();
         for name in plan.args.services.iter().filter(|name| plan.leaves_fleet(name)) {
-            let site = self.transaction.record.services.get(name).and_then(|it| it.site.as_ref());
-            if site.is_some_and(|site| site.options.features.has_directives) {
+            let service = self.change.before().services.get(name);
+            let Some(site) = service.and_then(|it| it.site.as_ref()) else { continue };
+            if !site.fronts.is_empty() {
+                let domains = join(&site.options.domains);
+                effects
+                    .push(format!("Caddy stops serving {domains}, and its access log is deleted"));
+            }
+            if site.options.features.has_directives {
                 let fate = if plan.args.delete_data { "deleted" } else { "kept for its next site" };
                 effects.push(format!("the directives of {name} are {fate}"));
             }
         }
-        if self.reloads_caddy {
-            effects.push("Caddy reloads, which closes the WebSockets of all its sites".to_owned());
-        }
-        for host in &self.hosts_losing_caddy {
-            effects.push(format!(
-                "{host}: Caddy has no other site, so it is uninstalled, with its certificates"
-            ));
-        }
+        effects.extend(self.change.caddy_effects());
+
         for edit in &self.edits {
             let name = edit.host.name();
             for (file, before) in &edit.host.facts.files.0 {
                 match edit.after.0.get(file) {
                     None => effects.push(format!("{name}: {file} is deleted")),
-                    Some(after) if after != before => {
+                    Some(after) if after != before && !provision::files::is_generated(file) => {
                         effects.push(format!(
                             "{name}: {file} loses the service's settings, and its comments"
                         ));
@@ -135,7 +114,7 @@ impl ManagedHosts {
         plan: &Plan<'_>,
         by: &Operator,
     ) -> Result<(), Failure> {
-        self.transaction.begin(&self.session)?;
+        self.change.begin(&self.session).await?;
         let timeout = Some(plan.args.timeout);
         let leaving: Vec<ServiceName> =
             plan.args.services.iter().filter(|it| plan.leaves_fleet(it)).cloned().collect();
@@ -154,11 +133,11 @@ impl ManagedHosts {
         }
         // Go host by host, because a drained host holds a slot until the service is out of its
         // configuration.
-        for edit in &mut self.edits {
+        for edit in &self.edits {
             let host = edit.host.name();
             let mut declared = declared_on(&host, plan, &plan.status);
             // The user may have edited the files without a reload.
-            edit.host.facts.is_refresh_due |= !declared.is_empty();
+            let reloads = !declared.is_empty();
             declared.retain(|service| !leaving.contains(service));
             if !declared.is_empty() {
                 self.session.progress(&format!("{host}: draining {}", join(&declared)));
@@ -166,7 +145,7 @@ impl ManagedHosts {
                 let draining = |status: &_| hosts::pending(status, &host, &declared, Goal::Out);
                 wait::until(context, host.as_str(), timeout, draining).await?;
             }
-            edits::write(&self.session, std::slice::from_ref(edit)).await?;
+            self.change.write_host(&self.session, &host, reloads)?;
             let pending = |service: ServiceName| Pending {
                 host: host.to_string(),
                 service: service.to_string(),
@@ -178,29 +157,10 @@ impl ManagedHosts {
             wait::until(context, host.as_str(), timeout, loading).await?;
         }
 
-        self.transaction.edit(&self.edits);
-        // This includes a service whose hosts were lost.
-        let services = self.transaction.record.services.iter_mut();
-        services
-            .filter(|(name, it)| leaving.contains(name) && it.hosts.is_empty())
-            .for_each(|(_, it)| it.remove());
-        self.transaction.commit(&self.session)?;
-        if self.reloads_caddy {
-            let updated = provision::setup::update_without(
-                &mut self.session,
-                Some(leaving.clone()),
-                &by.name,
-            )
-            .await;
-            updated.map_err(|failure| Failure { next: None, ..failure })?;
-        }
-        if plan.args.delete_data {
-            let mut transaction = Transaction::open(&self.session, [])?;
-            transaction
-                .record
-                .services
-                .retain(|name, it| !(leaving.contains(name) && it.is_removed()));
-            transaction.apply(&self.session, &[]).await?;
+        self.change.finish(&mut self.session).await?;
+        // Failing over a certificate would leave the service's secrets on the hosts.
+        if let Err(failure) = self.change.verify(&self.session).await {
+            warn(&failure.text);
         }
         Ok(())
     }
@@ -233,16 +193,6 @@ impl ManagedHosts {
         }
         Ok(lines)
     }
-}
-
-fn without_services(host: Host, plan: &Plan<'_>) -> Result<Edit, Failure> {
-    let files = host.facts.files.clone();
-    let others = files.services().into_iter().filter(|name| !plan.has_service(name));
-    let others: Vec<ServiceName> = others.filter_map(|name| name.parse().ok()).collect();
-    let next =
-        "first change the settings that refer to the service: `deployinator hosts configure FILE`";
-    Edit::new(host, files.with_only(&others), None)
-        .map_err(|failure| Failure { next: Some(next.to_owned()), ..failure })
 }
 
 fn declared_on(host: &HostId, plan: &Plan<'_>, status: &StatusResponse) -> Vec<ServiceName> {

@@ -139,7 +139,7 @@ impl Planner<'_> {
     fn backend(
         &self,
         name: &ServiceName,
-        HostPlan { host, settings, .. }: &HostPlan,
+        HostPlan { host, settings, after, .. }: &HostPlan,
     ) -> Option<Backend> {
         let served = self.served_ports(name);
         let service = settings.services.get(name)?;
@@ -164,7 +164,8 @@ impl Planner<'_> {
         }
         ports.sort_unstable();
         let has_beside = |host: &Host| host.facts.files.service_value(name, &["beside"]).is_some();
-        let optional = match self.hosts.iter().any(has_beside) {
+        let is_stated = after.shared().service_value(name, &["beside"]).is_some();
+        let optional = match is_stated || self.hosts.iter().any(has_beside) {
             true => Vec::new(),
             false => {
                 let first = self.ports(name, &Service { beside: None, ..service.clone() });

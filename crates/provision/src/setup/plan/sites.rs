@@ -24,12 +24,8 @@ impl Planner<'_> {
     }
 
     pub(super) fn edit_sites(&self, record: &mut FleetRecord) -> Result<(), Failure> {
-        for (name, service) in &mut record.services {
-            if self.args.https.removed.iter().flatten().any(|removed| removed == name) {
-                service.remove();
-                service.site.iter_mut().for_each(|site| site.fronts.clear());
-            }
-            service.site.iter_mut().for_each(|site| site.lagging.clear());
+        for site in record.services.values_mut().filter_map(|it| it.site.as_mut()) {
+            site.lagging.clear();
         }
         for request in self.sites {
             let place = ["service", request.service.as_str(), "site", "domains"];

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use api::Exit;
 use model::HostId;
-use provision::{Session, collect_all, facts::Host, join, lost_host_hint, setup::check_departure};
+use provision::{
+    Change, Scope, Session, collect_all, facts::Host, join, lost_host_hint, setup::check_departure,
+};
 
 use crate::{
     args::{Destination, Uninstall},
@@ -24,7 +26,8 @@ pub(super) struct Target {
 
 pub(super) struct Plan {
     pub(super) targets: Vec<Target>,
-    pub(super) is_whole_fleet: bool,
+    /// The update of the remaining hosts, if there are any.
+    pub(super) change: Option<Change>,
     /// The hosts that `--all` skips because SSH cannot reach them. Hosts are skipped only if the
     /// fleet has no majority.
     pub(super) unreached: Vec<HostId>,
@@ -42,6 +45,7 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
     let is_whole_fleet =
         others.is_empty() && session.members.iter().flatten().all(|(name, _)| is_target(name));
     let mut effects = Vec::new();
+    let mut change = None;
     if is_whole_fleet {
         // A host may have been added from another admin's machine. If the cluster does not answer,
         // only the inventories in the hosts' configuration reveal it.
@@ -63,11 +67,13 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         });
     } else {
         session.require_cluster()?;
-        // The remaining hosts must be reachable, because their inventories are updated afterwards.
-        let others = session.inspect_recorded(&others)?;
-        for front in others.iter().filter(|host| host.facts.caddy.sites().next().is_some()) {
-            provision::caddy::reload::warn(session, front);
-        }
+        // `hosts uninstall` asks its own question.
+        session.is_confirmed.set(true);
+        let leaving = targets.iter().filter(|it| it.is_current).map(|it| it.name.clone()).collect();
+        let prepared =
+            Change::prepare(session, &args.ssh, (&[], Scope::Fleet { leaving }), |_, _| Ok(()));
+        let others: Vec<Host> =
+            change.insert(prepared.await?).edits.iter().map(|it| it.host.clone()).collect();
         for target in &targets {
             effects.extend(effects_of(session, target, &others));
             for site in target
@@ -119,7 +125,7 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         }
     };
     effects.push(data.to_owned());
-    Ok(Plan { targets, is_whole_fleet, unreached, effects })
+    Ok(Plan { targets, change, unreached, effects })
 }
 
 /// Inspects the machines. Also returns the hosts that `--all` skips.
