@@ -112,14 +112,9 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     let backup =
         if args.rebuild { rebuild::begin(session, args).await.map_err(unchanged)? } else { None };
     let mut change = prepare(session, args, file).await.map_err(unchanged)?;
-    let Change { inputs, plan, .. } = &change;
-    let kept = inputs.file.iter().flat_map(|file| file.kept(&inputs.transaction.record));
-    let mut kept: Vec<String> = kept.map(|line| format!("  {line}")).collect();
-    if !kept.is_empty() {
-        kept.insert(0, "the fleet keeps these, which the file lacks. To remove one:".to_owned());
-    }
+    let kept = std::mem::take(&mut change.inputs.findings.kept);
     if args.ssh.dry_run {
-        let mut summary = summary::dry_run(&session.local, args, plan);
+        let mut summary = summary::dry_run(&session.local, args, &change.plan);
         summary.details.extend(kept);
         return Ok(summary);
     }

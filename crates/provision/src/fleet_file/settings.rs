@@ -300,24 +300,4 @@ impl FleetFile {
         };
         Ok(shared.keys().map(overridden).collect())
     }
-
-    /// The settings that `other` has, and this file lacks, in the tables that this file has.
-    pub(super) fn absent_settings(&self, other: &Self) -> Vec<String> {
-        let own = self.all_settings();
-        let is_absent = |(place, key, _): &(Key, Key, Value)| {
-            let table = &place[..if place[0] == "settings" { 1 } else { 3 }];
-            own.iter().any(|(it, ..)| it.starts_with(table))
-                && own.iter().all(|(_, it, _)| it != key)
-        };
-        other
-            .all_settings()
-            .iter()
-            .filter(|it| is_absent(it))
-            .map(|(_, key, _)| dotted(key))
-            .collect()
-    }
-
-    pub(super) fn file_names(&self) -> std::collections::BTreeSet<String> {
-        self.host_files().map(file_name).collect()
-    }
 }

@@ -8,7 +8,7 @@ use super::{
     plan::{Plan, pace::supports_fast_rollouts},
     survey,
 };
-use crate::{Session, caddy::reload, facts::Host, fleet_file::FleetFile, programs};
+use crate::{Session, caddy::reload, facts::Host, programs};
 
 pub(super) fn without_programs(hosts: &[Host]) -> Vec<&Host> {
     hosts.iter().filter(|host| host.needs_programs()).collect()
@@ -20,17 +20,8 @@ pub(super) async fn run(session: &Session, inputs: &mut Inputs) -> Result<Plan, 
     let args = &inputs.args.clone();
     let draft = plan_addresses(session, inputs).await?;
     let stored = &inputs.transaction.record;
-    let difference = inputs
-        .file
-        .as_ref()
-        .map(|file| from_file::difference(session, file, stored, &draft))
-        .transpose()?;
-    for name in inputs.file.iter().flat_map(FleetFile::missing_attachments) {
-        session.progress(&format!(
-            "{} is not on this machine, so the fleet keeps its copy",
-            name.display()
-        ));
-    }
+    let comparison = inputs.file.as_ref().map(|it| from_file::compare(session, it, stored, &draft));
+    let comparison = comparison.transpose()?;
 
     survey::check_jump_host(session, &draft.hosts).await?;
     let host_warnings = draft.hosts.iter().map(|it| (&it.host, &it.warnings));
@@ -55,8 +46,9 @@ pub(super) async fn run(session: &Session, inputs: &mut Inputs) -> Result<Plan, 
     }
     let reloaded = draft.fronts.iter().filter(|front| front.will_reload()).map(|front| &front.host);
     reload::confirm(session, reloaded, !args.ssh.dry_run)?;
-    if let Some(lines) = difference {
-        from_file::confirm(session, args, &lines)?;
+    if let Some(comparison) = comparison {
+        from_file::confirm(session, args, &comparison)?;
+        inputs.findings.kept = comparison.kept;
     }
 
     survey::check_packages(session, args, &draft, &mut inputs.findings)?;

@@ -177,13 +177,20 @@ fn site_request(
     Ok(request)
 }
 
-/// Refuses a stale file, and returns the lines of the difference.
-pub(super) fn difference(
+/// How a fleet differs from a file.
+pub(super) struct Comparison {
+    changes: Vec<String>,
+    pub(super) kept: Vec<String>,
+    is_partial: bool,
+}
+
+/// Refuses a stale file.
+pub(super) fn compare(
     session: &Session,
     file: &FleetFile,
     stored: &FleetRecord,
     plan: &Plan,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Comparison, Failure> {
     for host in plan.hosts.iter().map(|it| &it.host).filter(|it| it.facts.record.is_some()) {
         let name = host.name();
         if session.members.is_ok() && !session.is_member(&name) {
@@ -239,14 +246,38 @@ pub(super) fn difference(
             .filter(|it| it.will_reload())
             .map(|it| format!("this includes {}: reloading Caddy", it.host.name())),
     );
-    Ok(lines)
+
+    let mut kept = file.kept(&wanted.to_fleet_file(&default), session.local.own_admin().as_str());
+    kept.iter_mut().for_each(|line| line.insert_str(0, "  "));
+    if !kept.is_empty() {
+        kept.insert(0, "the fleet keeps these, which the file lacks. To remove one:".to_owned());
+    }
+    for name in file.missing_attachments() {
+        session.progress(&format!(
+            "{} is not on this machine, so the fleet keeps its copy",
+            name.display()
+        ));
+    }
+    Ok(Comparison { changes: lines, kept, is_partial: file.missing_attachments().next().is_some() })
 }
 
 /// Shows the difference, and asks whether to apply it.
-pub(super) fn confirm(session: &Session, args: &Setup, lines: &[String]) -> Result<(), Failure> {
+pub(super) fn confirm(
+    session: &Session,
+    args: &Setup,
+    comparison: &Comparison,
+) -> Result<(), Failure> {
+    let lines = &comparison.changes;
     let fleet = &session.local.fleet;
     if lines.is_empty() {
-        session.progress(&format!("fleet {fleet} already matches the file"));
+        let verdict = match (comparison.kept.is_empty(), comparison.is_partial) {
+            (false, _) => "needs no change, but has more than the file",
+            (true, true) => {
+                "already matches the file, but the missing attachments were not compared"
+            }
+            (true, false) => "already matches the file",
+        };
+        session.progress(&format!("fleet {fleet} {verdict}"));
         return Ok(());
     }
     session.progress(&format!("changes to fleet {fleet}:"));

@@ -89,6 +89,8 @@ pub(super) struct Findings {
     /// One sentence for each file that a host's configuration names, and that the host lacks.
     pub(super) missing_files: Vec<String>,
     pub(super) has_opened_ports: bool,
+    /// The summary's lines about what the fleet has, and the fleet file lacks.
+    pub(super) kept: Vec<String>,
 }
 
 #[derive(Debug)]

@@ -62,6 +62,10 @@ impl Fleet {
         plan.map_err(|failure| file.locate(failure))
     }
 
+    fn kept(&self, text: &str) -> Vec<String> {
+        read(text).unwrap().kept(&self.record.to_fleet_file(""), "ann.lee")
+    }
+
     fn directives(&self, host: usize) -> Option<&str> {
         self.hosts[host].facts.caddy.files.get("web.directives").map(String::as_str)
     }
@@ -92,9 +96,33 @@ fn absence_deletes_nothing() {
     let mut fleet = Fleet::from_file(FILE);
     let text = "version = 1\nfleet = 'prod'\n[service.web.site]";
     assert_unchanged(&fleet.plan_file(text).unwrap());
-    let kept = read(text).unwrap().kept(&fleet.record).concat();
+    let kept = fleet.kept(text).concat();
     for command in ["remove blog", "--disable directives", "private.toml --remove"] {
         assert!(kept.contains(command), "{kept}");
+    }
+}
+
+#[test]
+fn each_deleted_entry_is_named() {
+    let policy = "soak = '17s'\ngate = [{ name = 'review', approvals = 1, self_approval = true }]";
+    let text = format!("{FILE}[service.blog.policy]\n{policy}")
+        .replace("directives =", "trusted_proxy = ['cloudflare'], compress = false, directives =");
+    let mut fleet = Fleet::from_file(&text);
+    fleet.record.services.first_entry().unwrap().get_mut().policy = Some(policy.to_owned());
+    assert_eq!(fleet.kept(&text), [""; 0]);
+
+    for (deleted, expected) in [
+        ("settings.people.bob.role = \"viewer\"", "people remove bob"),
+        (", settings.agent.zone = \"b\"", "--unset 'agent.zone'"),
+        ("files = [\"private.toml\"]", "private.toml --remove"),
+        ("trusted_proxy = ['cloudflare'],", "--disable trusted-proxy"),
+        ("compress = false,", "service.web.site.compress"),
+        ("soak = '17s'", "service.blog.policy.soak"),
+        (", self_approval = true", "gate.review.self_approval"),
+        ("{ name = 'review', approvals = 1, self_approval = true }", "gate.review: "),
+    ] {
+        let kept = fleet.kept(&text.replace(deleted, ""));
+        assert!(kept.len() == 1 && kept[0].contains(expected), "{deleted}: {kept:?}");
     }
 }
 
@@ -311,7 +339,7 @@ fn hold_is_exported_and_kept() {
     let export = fleet.record.to_fleet_file("");
     assert!(export.contains(r#"hold = "60s""#), "{export}");
     assert_unchanged(&fleet.plan_file(FILE).unwrap());
-    assert!(read(FILE).unwrap().kept(&fleet.record).concat().contains("--disable hold"));
+    assert!(fleet.kept(FILE).concat().contains("--disable hold"));
 
     for hold in ["", "30", "2s", "11m", "3500ms"] {
         assert!(read(&file_with_hold(hold)).is_err_and(|it| it.text.contains("3s to 10m")));
