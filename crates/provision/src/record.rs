@@ -37,6 +37,16 @@ pub struct FleetRecord {
     pub(crate) disables_jobs: bool,
     /// The serial of each key's last change.
     changed_at: BTreeMap<String, u64>,
+    /// The serials that were made from a fleet file. 0.6.0 drops them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    origins: BTreeMap<u64, Origin>,
+}
+
+/// An admin's fleet file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub(crate) admin: HostId,
+    pub(crate) serial: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -54,7 +54,7 @@ pub async fn export(session: &Session) -> Result<String, Failure> {
             return Err(Failure::new(Exit::Rejected, text, Some(next)));
         }
         transaction.begin(session)?;
-        transaction.commit(session)?;
+        transaction.commit(session, None)?;
     }
 
     let text =

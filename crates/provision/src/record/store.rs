@@ -13,7 +13,7 @@ use model::HostId;
 use serde_json::{Value, json};
 
 use super::{
-    FleetRecord,
+    FleetRecord, Origin,
     view::{self, digest},
 };
 use crate::{
@@ -284,12 +284,22 @@ impl Transaction {
     }
 
     /// Saves the edited record, once the hosts have its files.
-    pub fn commit(&mut self, session: &Session) -> Result<(), Failure> {
+    pub(crate) fn commit(
+        &mut self,
+        session: &Session,
+        origin: Option<Origin>,
+    ) -> Result<(), Failure> {
         self.record.stamp(&self.imported);
         if self.imported.hosts.is_empty() {
             // The defaults of a new or rebuilt fleet make no file stale.
             self.record.changed_at.clear();
         }
+        let FleetRecord { serial, origins, changed_at, .. } = &mut self.record;
+        if *serial > self.imported.serial {
+            origins.extend(origin.map(|origin| (*serial, origin)));
+            origins.retain(|serial, _| changed_at.values().any(|it| it == serial));
+        }
+
         self.save(session, &self.record.clone(), true)?;
         self.hosts.iter().for_each(|host| session.expect_claim(&host.ssh, None));
         Ok(())

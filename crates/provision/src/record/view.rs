@@ -6,7 +6,7 @@ use model::HostId;
 use sha2::{Digest as _, Sha256};
 use toml::{Table, Value};
 
-use super::{FleetRecord, SiteRecord};
+use super::{FleetRecord, Origin, SiteRecord};
 use crate::{
     files::{self, ConfigFiles},
     fleet_file::policy,
@@ -61,6 +61,11 @@ impl FleetRecord {
                 self.changed_at.extend(difference.versions.map(|[old, _]| (old, u64::MAX)));
             }
         }
+    }
+
+    /// CI applies each commit from a new checkout, so its file never gets the next serial.
+    pub(crate) fn was_changed_by(&self, origin: &Origin, difference: &Difference) -> bool {
+        self.changed_at.get(&difference.id()).and_then(|it| self.origins.get(it)) == Some(origin)
     }
 
     pub(crate) fn has_changed_since(&self, serial: u64, difference: &Difference) -> bool {

@@ -16,7 +16,9 @@ use crate::{
     incomplete, join,
     local::{CERTIFICATE_DAYS, RecordedHost},
     options::Setup,
-    packages, unchanged,
+    packages,
+    record::Origin,
+    unchanged,
 };
 
 /// A host remembers a balancer's health checks for 8 s. The checks of Caddy's previous
@@ -135,7 +137,10 @@ impl Change {
         transaction
             .outdated
             .retain(|name| self.plan.hosts.iter().all(|it| it.host.name() != *name));
-        transaction.commit(session).map_err(incomplete)
+        let serial = self.inputs.file.as_ref().and_then(|file| file.serial.as_ref());
+        let origin =
+            serial.map(|it| Origin { admin: session.local.own_admin(), serial: *it.get_ref() });
+        transaction.commit(session, origin).map_err(incomplete)
     }
 
     /// Checks that the sites serve. Returns the summary's lines.

@@ -9,7 +9,7 @@ use crate::{
     facts::Host,
     fleet_file::{Attachment, FleetFile, SiteTable, settings::PORT_KEYS},
     options::{self, Destination, Feature, Setup},
-    record::{FleetRecord, SiteRecord, view},
+    record::{FleetRecord, Origin, SiteRecord, view},
 };
 
 /// The file's hosts that this machine has yet to set up. Known ones keep this user's SSH login.
@@ -222,8 +222,9 @@ pub(super) fn compare(
         );
         return Err(file.refusal(&["serial"], &cause));
     }
-    let undone =
-        view::describe(differences.iter().filter(|it| stored.has_changed_since(serial, it)));
+    let origin = Origin { admin: session.local.own_admin(), serial };
+    let newer = differences.iter().filter(|it| stored.has_changed_since(serial, it));
+    let undone = view::describe(newer.filter(|it| !stored.was_changed_by(&origin, it)));
     if !undone.is_empty() {
         let cause = format!(
             "these keys have changed since serial {serial}, and the file would overwrite them:\n  {}",
@@ -247,7 +248,7 @@ pub(super) fn compare(
             .map(|it| format!("this includes {}: reloading Caddy", it.host.name())),
     );
 
-    let mut kept = file.kept(&wanted.to_fleet_file(&default), session.local.own_admin().as_str());
+    let mut kept = file.kept(&wanted.to_fleet_file(&default), origin.admin.as_str());
     kept.iter_mut().for_each(|line| line.insert_str(0, "  "));
     if !kept.is_empty() {
         kept.insert(0, "the fleet keeps these, which the file lacks. To remove one:".to_owned());

@@ -136,6 +136,7 @@ fn effective_settings(user: &Workstation) -> Result<[String; 2]> {
 async fn assert_stale_file_is_refused(user: &Workstation) -> Result<()> {
     let path = user.home.join("prod.toml");
     fs::write(&path, fs::read_to_string(&path)?.replace("soak = \"1s\"", "soak = \"2s\""))?;
+    user.cli("policy set soak=2s --service blog --yes", 0).await?;
     user.setup("--file prod.toml --yes", 0).await?;
     assert_contains(
         &user.setup("--file again.toml --yes", 5).await?,
