@@ -37,6 +37,12 @@ pub trait Frontend {
     fn is_interactive(&self) -> bool;
     /// A policy as `policy show` prints it.
     fn policy_text(&self, policy: &api::v1::Policy) -> String;
+    /// The service's application and that of the current folder, if they differ.
+    fn other_owner(
+        &self,
+        status: &api::v1::StatusResponse,
+        service: &model::ServiceName,
+    ) -> Option<(String, String)>;
     /// Builds a client from values in the formats of `--agent` and `--tls`.
     async fn client(&self, agents: &[String], tls: &str) -> Result<Client, Failure>;
 }

@@ -168,7 +168,12 @@ async fn prepare(
     }
     transaction.readmit(hosts.iter().filter(|it| it.is_set_up(ca.as_deref())));
 
-    let sites = site_requests(session, args, file.as_ref(), &hosts, &transaction.record).await?;
+    let stored = &transaction.record;
+    let request = SiteRequest::from_flags(args, stored)?;
+    if let Some(request) = &request {
+        request.check_owner(session, args, &status, stored)?;
+    }
+    let sites = site_requests(session, args, request, file.as_ref(), &hosts, stored).await?;
     let inputs = Inputs::new(session, args.clone(), transaction)?;
     Inputs { programs, file, sites, status, ..inputs }.into_change(session).await
 }
@@ -213,11 +218,12 @@ fn load_record(session: &Session, args: &Setup, hosts: &[Host]) -> Result<Transa
 async fn site_requests(
     session: &Session,
     args: &mut Setup,
+    from_flags: Option<SiteRequest>,
     file: Option<&FleetFile>,
     hosts: &[Host],
     stored: &FleetRecord,
 ) -> Result<Vec<SiteRequest>, Failure> {
-    let mut sites = Vec::from_iter(SiteRequest::from_flags(args, stored)?);
+    let mut sites = Vec::from_iter(from_flags);
     if let Some(file) = file {
         from_file::check_hosts(file, hosts, stored)?;
         sites = from_file::site_requests(file, stored)?;

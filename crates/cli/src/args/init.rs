@@ -13,7 +13,7 @@ pub(crate) struct Init {
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<ApplicationName>,
     /// Name the services SERVICE and SERVICE-worker instead of web and worker, for a second
-    /// application.
+    /// application, such as `--service blog-web`.
     #[arg(long, value_name = "SERVICE", value_parser = service)]
     pub(crate) service: Option<ServiceName>,
     /// The first service's port. By default, the one that the Dockerfile exposes, or 8080.

@@ -163,17 +163,24 @@ pub(crate) fn owners<'a>(status: &'a StatusResponse, name: &ServiceName) -> Vec<
         .collect()
 }
 
+/// The service's application and that of the current directory, if they differ.
+pub(crate) fn other_owner(
+    status: &StatusResponse,
+    service: &ServiceName,
+) -> Option<(String, String)> {
+    let application = project_name()?;
+    let owners = owners(status, service);
+    let owner = owners.last().filter(|_| !owners.contains(&application.as_str()))?;
+    Some(((*owner).to_owned(), application))
+}
+
 /// Refuses services that belong to another application than the one in the current directory.
 pub(crate) fn check_owner(
     status: &StatusResponse,
     services: &[ServiceName],
 ) -> Result<(), Failure> {
-    let Some(application) = project_name() else { return Ok(()) };
     for service in services {
-        let owners = owners(status, service);
-        let Some(owner) = owners.last().filter(|_| !owners.contains(&application.as_str())) else {
-            continue;
-        };
+        let Some((owner, application)) = other_owner(status, service) else { continue };
         let text = format!(
             "{service} belongs to the application {owner}, but this folder has {application}"
         );
@@ -182,7 +189,7 @@ pub(crate) fn check_owner(
         if project_services().unwrap_or_default().contains(service) {
             next = format!(
                 "{next}; {}",
-                api::refusal::second_application_hint(service, owner, &application)
+                api::refusal::second_application_hint(service, &owner, &application)
             );
         }
         return Err(Failure::new(Exit::Rejected, text, Some(&next)));

@@ -160,6 +160,14 @@ impl Frontend for Terminal {
         render::policy_file(policy)
     }
 
+    fn other_owner(
+        &self,
+        status: &api::v1::StatusResponse,
+        service: &model::ServiceName,
+    ) -> Option<(String, String)> {
+        super::application::other_owner(status, service)
+    }
+
     async fn client(&self, agents: &[String], tls: &str) -> Result<Client, Failure> {
         let agents = args::parse_agents("the saved fleet", agents.iter().map(String::as_str));
         let agents = agents.map_err(|error| Failure::new(Exit::Usage, error, None))?;

@@ -79,6 +79,47 @@ impl SiteRequest {
         }))
     }
 
+    /// In a project's folder, refuses to change the domains of another application.
+    pub(in crate::setup) fn check_owner(
+        &self,
+        session: &Session,
+        args: &Setup,
+        status: &api::v1::StatusResponse,
+        record: &FleetRecord,
+    ) -> Result<(), Failure> {
+        let Self { service, options, .. } = self;
+        let current = record.site(service).map(|site| &site.options.domains);
+        if !options.no_domain && (options.domains.is_empty() || current == Some(&options.domains)) {
+            return Ok(());
+        }
+        if current.is_some() && !args.project.is_empty() && session.local.record.formed {
+            session.require_cluster()?;
+        }
+        let Some((owner, application)) = session.frontend.other_owner(status, service) else {
+            return Ok(());
+        };
+
+        let text = format!(
+            "{service} belongs to the application {owner}, but this folder has {application}"
+        );
+        let mut next = format!("if you mean {owner}, run this in its folder");
+        if !options.no_domain {
+            let own = args.project.iter().find(|(name, port)| port.is_some() && *name != service);
+            let name = own.map_or(format!("{application}-{service}"), |(name, _)| name.to_string());
+            let rename = format!(
+                "rename its service to [service.{name}] in deployinator.toml, give it a free port, and "
+            );
+            let host = args.hosts.first().or(session.local.record.hosts.first().map(|it| &it.ssh));
+            next = format!(
+                "{next}. To serve {application} beside it, {}run this with your other options: `deployinator setup {} --service {name} --domain {}`",
+                if own.is_some() { "" } else { &rename },
+                join(host),
+                join(&options.domains).replace(' ', "")
+            );
+        }
+        Err(Failure::new(Exit::Rejected, text, Some(&next)))
+    }
+
     /// Checks the request, and chooses the front hosts. `added` are the service's new hosts.
     pub(in crate::setup) async fn prepare(
         &mut self,
