@@ -17,6 +17,7 @@ pub mod files;
 mod firewall;
 pub mod fleet_file;
 mod inspect;
+pub mod limits;
 pub mod local;
 mod lost_hosts;
 mod network;

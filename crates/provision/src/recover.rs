@@ -91,6 +91,9 @@ pub async fn prepare(
     }
 
     let mut plan = Plan::new(&survey, args)?;
+    if let Some(Step::Rebuild { .. }) = plan.steps.first() {
+        plan.notes.extend(crate::limits::describe(&session.local.folder, &survey.record)?);
+    }
     if plan.steps.contains(&Step::ReplaceCa) {
         let hosts = plan.survivors.iter().map(|it| it.host.ssh.clone()).collect();
         let options = ReplaceCa { hosts, without: args.lost.clone(), ..ReplaceCa::default() };

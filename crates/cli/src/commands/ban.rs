@@ -5,7 +5,7 @@ use model::{Revision, fleet::Ban};
 
 use super::{
     Context, operator,
-    shared::{confirm, secrets},
+    shared::{confirm, secrets, session},
     stale_exit_code, unless_refused,
 };
 use crate::{
@@ -21,6 +21,7 @@ pub(super) async fn run(context: &mut Context, args: args::Ban) -> Result<u8, Fa
         args::Ban::List => {
             let list = context.client.bans().await?;
             context.printer.bans(&list);
+            session::remember_limits(context, false).await;
             return Ok(stale_exit_code(list.stale));
         }
     };
@@ -46,6 +47,7 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
             failure
         }
     })?;
+    session::remember_limits(context, !is_own).await;
     let mut done = done("ban add", revision)
         .line(format!("{ban} is banned; all hosts apply this within 15 s"));
     // Print the agent's note on the ban, which helps to spot a misspelt name. Ignore errors: a
@@ -94,7 +96,14 @@ async fn confirm_if_own(context: &Context, ban: &Ban) -> Result<bool, Failure> {
 async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {
     let (ban, request) = to_request(change);
     let list = context.client.bans().await?;
+    let forget = || {
+        let folder = session::folder_of(&context.options);
+        if let Some(Err(failure)) = folder.map(|it| provision::limits::forget(&it, &ban)) {
+            render::warn(&failure.text);
+        }
+    };
     if !list.stale && find(&list, &ban).is_none() {
+        forget();
         let text = format!("lift the ban of {ban}: no such ban");
         return Err(Failure::new(
             Exit::Rejected,
@@ -103,6 +112,7 @@ async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {
         ));
     }
     let revision = context.client.operate(Operation::LiftBan(request)).await?;
+    forget();
     Ok(done("ban lift", revision)
         .line(format!("the ban of {ban} is lifted; all hosts apply this within 15 s")))
 }

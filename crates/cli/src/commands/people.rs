@@ -282,6 +282,7 @@ async fn remove(
         };
         session.client.operate(Operation::AddBan(request)).await?;
         session.progress(&format!("{name} is banned"));
+        session.remember_limits().await;
     }
     let after_ban = |failure: Failure| match ssh.dry_run {
         true => failure,

@@ -14,7 +14,7 @@ use super::{
     Context, check_quorum, into_service, operator,
     shared::{
         application::{for_each, keep_project},
-        confirm, fleet_level, input,
+        confirm, fleet_level, input, session,
     },
     status_exit_code,
 };
@@ -49,6 +49,7 @@ async fn show(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure>
         }
     }
     context.printer.policies(&status);
+    session::remember_limits(context, false).await;
     Ok(status_exit_code(&status))
 }
 
@@ -180,6 +181,7 @@ async fn report(
     Update { policy, before, .. }: Update,
     revision: Revision,
 ) -> Result<u8, Failure> {
+    session::remember_limits(context, true).await;
     let hours = config::open_hours(&policy);
     let changes = before.map(|before| render::changes(&before, &policy.into()));
     let rollout = context

@@ -56,6 +56,9 @@ pub async fn export(session: &Session) -> Result<String, Failure> {
         transaction.begin(session)?;
         transaction.commit(session, None)?;
     }
+    if session.members.is_ok() {
+        session.remember_limits().await;
+    }
 
     let text =
         transaction.record.to_fleet_file(&session.frontend.policy_text(&Policy::default().into()));

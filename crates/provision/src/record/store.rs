@@ -244,6 +244,12 @@ impl Transaction {
         }
     }
 
+    /// Whether all hosts are outdated, and so the log may be too.
+    pub(crate) fn has_gone_back(&self) -> bool {
+        let mut existing = self.hosts.iter().filter(|host| !host.is_new());
+        !self.outdated.is_empty() && existing.all(|host| self.outdated.contains(&host.name()))
+    }
+
     /// Whether another command is running, or was interrupted.
     pub(crate) fn is_claimed(&self) -> bool {
         self.hosts.iter().any(|host| host.facts.claim.starts_with(OPEN))

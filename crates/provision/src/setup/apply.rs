@@ -37,7 +37,15 @@ impl Change {
 
     /// The first step of [`Self::apply`], for a command that has steps of its own before `finish`.
     pub async fn begin(&mut self, session: &Session) -> Result<(), Failure> {
-        self.inputs.transaction.begin(session).map_err(unchanged)
+        let transaction = &mut self.inputs.transaction;
+        transaction.begin(session).map_err(unchanged)?;
+        if session.members.is_ok() {
+            if transaction.has_gone_back() {
+                session.restore_bans(&transaction.record).await.map_err(unchanged)?;
+            }
+            session.remember_limits().await;
+        }
+        Ok(())
     }
 
     /// Writes one host ahead of Caddy and the others. With `reloads`, its agent reads even

@@ -12,7 +12,7 @@ use model::{
 };
 
 use super::{change::Change, plan::HostPlan, rebuild::Backup};
-use crate::{Session, cluster, fleet_file::policy, incomplete, lost_hosts};
+use crate::{Session, cluster, fleet_file::policy, incomplete, limits, lost_hosts};
 
 /// Returns the summary's lines about the sites.
 pub(super) async fn run(
@@ -44,16 +44,22 @@ pub(super) async fn run(
         backup.restore(session, args.timeout, &operator).await.map_err(incomplete)?;
         cluster::wait(session, &settings, args.timeout).await?;
     }
+    if args.restores_record
+        || (session.members.is_err() && change.inputs.transaction.has_gone_back())
+    {
+        session.restore_bans(&change.plan.record).await.map_err(incomplete)?;
+    }
     grant_secrets(session, hosts, &operator).await?;
     let pending = &mut session.local.record.pending_grants;
     pending.retain(|(name, _)| hosts.iter().all(|it| it.host.name() != *name));
     session.local.save().map_err(incomplete)?;
     set_policies(session, args.timeout, &operator).await?;
-    set_stated_policies(session, change, &operator).await.map_err(incomplete)?;
+    set_stated_policies(session, change, backup, &operator).await.map_err(incomplete)?;
 
     let status = session.client.clone().verbatim().status(None).await.map_err(incomplete)?;
     policy::observe(session, &status, &mut change.plan.record);
     change.commit(session)?;
+    session.remember_limits().await;
     let serial = change.inputs.transaction.record.serial;
     if let Some(file) = &change.inputs.file
         && let Err(error) = file.update_serial(serial)
@@ -175,17 +181,18 @@ async fn set_policies(
     Ok(())
 }
 
-/// Applies the policies of a fleet file, or those of the record in a rebuild without a backup.
+/// Applies the policies of a fleet file, or in a recovery those that are newer than its backup.
 async fn set_stated_policies(
     session: &Session,
     Change { inputs, plan, .. }: &Change,
+    backup: Option<&Backup>,
     operator: &Operator,
 ) -> Result<(), Failure> {
     let args = &inputs.args;
-    if inputs.file.is_none() && (!args.restores_record || args.from.is_some()) {
+    if inputs.file.is_none() && !args.restores_record {
         return Ok(());
     }
-    for (name, service) in plan.record.services.iter().filter(|(_, it)| !it.hosts.is_empty()) {
+    for (name, _) in plan.record.services.iter().filter(|(_, it)| !it.hosts.is_empty()) {
         let read = || {
             cluster::poll(
                 session,
@@ -211,7 +218,9 @@ async fn set_stated_policies(
         let (current, expected) = read().await?;
         let wanted = match &inputs.file {
             Some(file) => file.policy(name, &current)?,
-            None => service.policy.as_ref().and_then(|text| config::policy(text, "").ok()),
+            None => limits::last_policy(&session.local.folder, &plan.record, name)?
+                .filter(|seen| backup.is_none_or(|it| it.taken_at_ms < seen.seen_at_ms))
+                .and_then(|seen| config::policy(&seen.text, "").ok()),
         };
         let Some(policy) = wanted.map(Policy::from) else { continue };
         let text = session.frontend.policy_text(&policy);

@@ -106,7 +106,7 @@ pub(super) async fn finish(
     );
     lines.push(match &args.from {
         Some(file) => format!("{} is restored. Migrations that it has recorded do not run again", file.display()),
-        None if args.restores_record => "without a backup, its history, quarantines and bans are gone, its policies are those of the record, and the next push runs its migration".to_owned(),
+        None if args.restores_record => "without a backup, its history and quarantines are gone, its bans and policies are those that this machine has seen, and the next push runs its migration".to_owned(),
         None => "without a backup, its history, policies, gates, quarantines and bans are gone, and the next push runs its migration".to_owned(),
     });
     lines.push("these were lost with the old host. Bring them back in this order:".to_owned());

@@ -109,6 +109,18 @@ pub(crate) fn folder_of(options: &GlobalOptions) -> Option<PathBuf> {
     local::folder_of(&Fleets::for_current_user()?, options.fleet.as_deref()).filter(|_| !is_other)
 }
 
+/// Saves the bans and policies for `recover`, if `setup` created the fleet. A query also works
+/// with a read-only home, so only a change warns of a failure.
+pub(crate) async fn remember_limits(context: &Context, is_change: bool) {
+    let Some(folder) = folder_of(&context.options) else { return };
+    let client = if is_change { context.client.clone() } else { context.client.without_retries() };
+    if let Err(failure) = provision::limits::remember(&folder, &client, render::policy_file).await
+        && is_change
+    {
+        warn(&provision::limits::warning(&failure));
+    }
+}
+
 /// Adds recovery advice if no agent is reachable, and `setup` created the fleet.
 pub(crate) fn advise_if_unreachable(mut failure: Failure, options: &GlobalOptions) -> Failure {
     if failure.is_unreachable() && folder_of(options).is_some() {

@@ -17,6 +17,7 @@ use crate::{Session, cluster};
 /// A file from `cluster backup`. Only the agent verifies its checksums.
 pub(in crate::setup) struct Backup {
     content: Vec<u8>,
+    pub(in crate::setup) taken_at_ms: u64,
     voters: BTreeSet<String>,
     non_voters: BTreeSet<String>,
 }
@@ -25,6 +26,8 @@ pub(in crate::setup) struct Backup {
 #[derive(Deserialize)]
 struct Header {
     name: String,
+    #[serde(default)]
+    taken_at: u64,
     voters: Vec<Voter>,
 }
 
@@ -68,7 +71,7 @@ impl Backup {
             .filter_map(|it| Some(it.node.rsplit_once('.')?.0.to_owned()))
             .collect();
         let non_voters = state.hosts.into_keys().filter(|name| !voters.contains(name)).collect();
-        Ok(Self { content, voters, non_voters })
+        Ok(Self { content, taken_at_ms: header.taken_at, voters, non_voters })
     }
 
     /// Replaces the new, empty cluster, unless an interrupted run has done so. Removes the backup's
