@@ -32,6 +32,8 @@ pub mod saved_fleets;
 mod session;
 pub mod setup;
 mod ssh;
+#[cfg(test)]
+mod tests;
 
 pub use self::{
     failures::{RECOVER_HINT, collect_all, incomplete, lost_host_hint, unchanged},

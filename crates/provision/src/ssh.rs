@@ -64,8 +64,8 @@ pub(crate) enum Fault {
 #[derive(Debug)]
 pub struct HostError {
     pub(crate) fault: Fault,
-    host: Destination,
-    text: String,
+    pub(crate) host: Destination,
+    pub(crate) text: String,
 }
 
 impl HostError {
@@ -405,6 +405,63 @@ mod tests {
         assert_eq!(error(&run_locally("", &[request])).fault, Fault::Write);
         let refused = run_locally("echo 'sudo: a password is required'; exit 1", &[]);
         assert_eq!(error(&refused).fault, Fault::SudoRefused);
+    }
+
+    /// The script runs below a temporary folder, and without systemd.
+    #[test]
+    fn host_in_memory_behaves_like_the_script() {
+        use crate::{facts::Facts, request::Action, tests::machine::Machine};
+
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("run")).unwrap();
+        let script =
+            SCRIPT.replace("/etc/", "./etc/").replace("/run/", "./run/").replace("/var/", "./var/");
+        let run = |requests: &[Request<'_>]| {
+            let mut command = Command::new("sh");
+            command
+                .current_dir(&dir)
+                .args(["-c", &format!("exec 2>&1\nsystemctl() {{ :; }}\n{script}")]);
+            exchange(command, "", requests, Box::new(|_, _| ())).unwrap()
+        };
+        let state = |report: String| {
+            let it = Facts::parse(&Report(report)).unwrap();
+            (
+                it.files,
+                it.record,
+                it.claim,
+                it.ca,
+                it.is_refresh_due,
+                it.caddy.files,
+                it.caddy.is_reload_due,
+            )
+        };
+
+        let record = crate::record::FleetRecord::default().encode();
+        let write = |path: &str| Request::Write {
+            path: path.into(),
+            mode: 0o600,
+            content: record.as_bytes(),
+        };
+        let mut machine = Machine::new(1);
+        for requests in [
+            [Request::ExpectClaim(""), Request::Claim("one")],
+            [Request::ExpectClaim("two"), write("./etc/deployinator/never.toml")],
+            [write("./etc/deployinator/a.toml"), write("./etc/deployinator/a.txt")],
+            [write("./etc/deployinator/tls/ca.crt"), write("./var/lib/deployinator/record.json")],
+            [Request::Schedule(Action::ReloadCaddy), write("./etc/caddy/deployinator/a.caddy")],
+            [Request::Schedule(Action::ReloadAgent), Request::Remove("./missing".into())],
+            [
+                Request::Refresh { socket: None },
+                Request::Remove("./etc/deployinator/a.toml".into()),
+            ],
+            [Request::CaddyReloaded, Request::Schedule(Action::RestartAgent)],
+            [Request::ExpectClaim("one"), Request::Activate],
+        ] {
+            let is_done = requests.iter().all(|request| machine.run(request).is_some());
+            assert_eq!(is_done, run(&requests).status.success(), "{requests:?}");
+            let real = String::from_utf8(run(&[Request::Inspect]).stdout).unwrap();
+            assert_eq!(state(machine.run(&Request::Inspect).unwrap()), state(real), "{requests:?}");
+        }
     }
 
     #[test]

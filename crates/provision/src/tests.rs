@@ -1,0 +1,287 @@
+//! Plays each command with each host off, restored from a snapshot, or cut at each request.
+
+pub(crate) mod machine;
+mod world;
+
+use std::{collections::BTreeMap, fs, rc::Rc};
+
+use api::{Exit, Operation, fake::OperatorRequest};
+
+use self::world::{Snapshot, World};
+use crate::{caddy::SITES_DIR, files::CONFIG_DIR, limits, record::FleetRecord};
+
+const PASSWORD: &str = "respond 401";
+
+/// h1 and h2 run `web` and its site, and h3 a worker. Also returns two earlier states: before h2
+/// had the site, and before the site had its password. The numeric domains need no DNS.
+async fn fleet() -> (Rc<World>, [Snapshot; 2]) {
+    let world = World::new(4).await;
+    fs::write(world.home.path().join("password"), PASSWORD).unwrap();
+    let run = async |commands: &[&str]| {
+        for command in commands {
+            world.command(command).await.expect(command);
+        }
+        world.snapshot()
+    };
+    let first = run(&[
+        "setup h1 --service web --port 8080 --domain 127.1",
+        "setup h2",
+        "setup h3 --only --service worker",
+    ])
+    .await;
+    let second =
+        run(&["setup --service web --front h2", "add-person people.eve.role='admin'"]).await;
+    run(&[
+        "setup --service web --domain 127.1,127.2 --directives ~/password --maintenance-page ~/password",
+        "add-person people.eve.role='viewer'",
+    ]).await;
+    (world, [first, second])
+}
+
+impl World {
+    /// Each host's settings and sites, on its disk and as loaded.
+    fn state(&self) -> BTreeMap<String, String> {
+        let mut state = BTreeMap::new();
+        for machine in self.machines.borrow().iter() {
+            let mut caddy = machine.caddy.clone();
+            // Caddy reads a page at each request.
+            caddy.retain(|name, _| !name.ends_with(".html"));
+            for (kind, files) in [
+                ("disk", machine.folder(CONFIG_DIR)),
+                ("disk", machine.folder(SITES_DIR)),
+                ("loaded", machine.agent.clone().unwrap_or_default().0),
+                ("loaded", caddy),
+            ] {
+                let host = machine.number;
+                state.extend(
+                    files.into_iter().map(|(name, it)| (format!("h{host} {kind} {name}"), it)),
+                );
+            }
+        }
+        state
+    }
+
+    fn assert_state(&self, expected: &BTreeMap<String, String>, case: &str) {
+        let state = self.state();
+        for key in state.keys().chain(expected.keys()) {
+            assert_eq!(state.get(key), expected.get(key), "{key} after {case}");
+        }
+    }
+
+    fn assert_site_is_whole(&self, hosts: &[usize], case: &str) {
+        for host in hosts {
+            let caddy = &self.machines.borrow()[*host].caddy;
+            let Some(site) = caddy.get("web.caddy") else { continue };
+            assert!(site.contains("127.1, 127.2") && site.contains("web.directives"), "{case}");
+            assert_eq!(caddy["web.directives"], PASSWORD, "{case}");
+        }
+    }
+
+    /// A cut at a request that changes nothing equals one at the next request.
+    async fn cut_and_repeat(
+        self: &Rc<Self>,
+        command: &str,
+        intact: &[usize],
+        expected: &BTreeMap<String, String>,
+    ) {
+        let start = self.snapshot();
+        for budget in 1.. {
+            let case = format!("{command}, cut after {budget} changes");
+            self.restore(&start);
+            self.budget.set(budget);
+            let result = self.command(command).await;
+            self.budget.set(usize::MAX);
+            self.assert_site_is_whole(intact, &case);
+            if result.is_ok() {
+                return self.assert_state(expected, &case);
+            }
+            self.command(command).await.expect(&case);
+            self.assert_state(expected, &case);
+        }
+    }
+}
+
+/// `needed` are the hosts without which the command must change nothing.
+async fn play(command: &str, needed: &[usize]) {
+    let (world, earlier) = fleet().await;
+    let start = world.snapshot();
+    let unchanged = world.state();
+    world.command(command).await.unwrap();
+    let expected = world.state();
+    assert_ne!(expected, unchanged);
+    world.command("setup").await.unwrap();
+    let settled = world.state();
+
+    for host in 0..3 {
+        let case = format!("{command}, with host {host} off");
+        world.restore(&start);
+        world.machines.borrow_mut()[host].is_off = true;
+        let result = world.command(command).await;
+        assert_eq!(result.is_err(), needed.contains(&host), "{case}: {result:?}");
+        world.assert_state(if result.is_ok() { &expected } else { &unchanged }, &case);
+
+        for snapshot in &earlier {
+            let case = format!("{command}, with host {host} restored");
+            world.restore(&start);
+            world.machines.borrow_mut()[host] = snapshot.machines[host].clone();
+            world.command(command).await.expect(&case);
+            world.command("setup").await.expect(&case);
+            world.assert_state(&settled, &case);
+        }
+    }
+
+    world.restore(&start);
+    world.cut_and_repeat(command, &[0, 1], &expected).await;
+}
+
+#[tokio::test]
+async fn new_host_converges() {
+    play("setup h4", &[0, 1, 2]).await;
+}
+
+#[tokio::test]
+async fn new_domain_converges() {
+    play("setup --service web --domain 127.1,127.2,127.3", &[0, 1, 2]).await;
+}
+
+#[tokio::test]
+async fn local_setting_converges() {
+    play("configure store.keep_releases=9 h1", &[0]).await;
+}
+
+#[tokio::test]
+async fn new_check_port_converges() {
+    play("configure service.web.balancer.port=7000 h1 h2", &[0, 1, 2]).await;
+}
+
+#[tokio::test]
+async fn removed_person_converges() {
+    play("remove-person eve", &[0, 1, 2]).await;
+}
+
+#[tokio::test]
+async fn removed_backend_converges() {
+    play("remove web h2", &[0, 1, 2]).await;
+}
+
+#[tokio::test]
+async fn removed_service_converges() {
+    play("remove web", &[0, 1, 2]).await;
+}
+
+#[tokio::test]
+async fn uninstalled_host_converges() {
+    let (world, _) = fleet().await;
+    let start = world.snapshot();
+    world.command("uninstall h2").await.unwrap();
+    let expected = world.state();
+    assert!(!expected["h1 loaded web.caddy"].contains("192.0.2.2"));
+    assert!(!expected["h3 loaded 30-inventory.toml"].contains("192.0.2.2"));
+
+    world.restore(&start);
+    world.cut_and_repeat("uninstall h2", &[0], &expected).await;
+}
+
+#[tokio::test]
+async fn update_of_a_restored_front_host_converges() {
+    let (world, earlier) = fleet().await;
+    let expected = world.state();
+    for snapshot in earlier {
+        world.machines.borrow_mut()[1] = snapshot.machines[1].clone();
+        world.command("export").await.unwrap();
+        world.cut_and_repeat("setup", &[0], &expected).await;
+    }
+}
+
+#[tokio::test]
+async fn restored_host_keeps_a_later_edit() {
+    let (world, [_, earlier]) = fleet().await;
+    let mut machine = earlier.machines[1].clone();
+    machine.disk.insert(format!("{SITES_DIR}/web.html"), "edited".into());
+    machine.disk.insert(format!("{CONFIG_DIR}/own.toml"), "# edited".into());
+    world.machines.borrow_mut()[1] = machine;
+
+    world.command("setup").await.unwrap();
+    world.assert_site_is_whole(&[0, 1], "setup");
+    let state = world.state();
+    assert_eq!([&state["h2 disk web.html"], &state["h2 disk own.toml"]], ["edited", "# edited"]);
+}
+
+#[tokio::test]
+async fn export_needs_no_particular_host() {
+    let (world, _) = fleet().await;
+    let expected = world.command("export").await.unwrap();
+    world.machines.borrow_mut()[0].is_off = true;
+    assert_eq!(world.command("export").await.unwrap(), expected);
+
+    world.budget.set(0);
+    assert_eq!(world.command("export").await.unwrap_err().exit, Exit::Unavailable);
+}
+
+#[tokio::test]
+async fn file_is_not_stale_against_its_own_changes() {
+    let (world, _) = fleet().await;
+    let serial = spare(&world).serial;
+    let apply = async |count: u8| {
+        let text = format!(
+            "version = 1\nfleet = 'prod'\nserial = {serial}\nsettings.store.keep_releases = {count}"
+        );
+        fs::write(world.home.path().join("prod.toml"), text).unwrap();
+        world.command("setup --file ~/prod.toml --yes").await
+    };
+    apply(10).await.unwrap();
+    apply(20).await.unwrap();
+    world.command("setup --unset store.keep_releases").await.unwrap();
+    assert_eq!(apply(30).await.unwrap_err().exit, Exit::Rejected);
+}
+
+#[tokio::test]
+async fn second_project_cannot_take_the_site() {
+    let (world, _) = fleet().await;
+    world.owner.set(Some("shop"));
+    let refusal = world.command("setup --service web --domain 127.9").await.unwrap_err();
+    assert!(refusal.next.unwrap().contains("setup h1 --service blog-web --domain 127.9"));
+    world.command("setup --service web --no-domain").await.unwrap_err();
+}
+
+#[tokio::test]
+async fn bans_return_only_if_all_hosts_were_restored() {
+    let (world, [earlier, _]) = fleet().await;
+    let ban = r#"{"ban":"person eve","reason":"left","added_at_ms":1}"#;
+    fs::write(world.folder().join("bans/eve.json"), ban).unwrap();
+
+    for (restored, expected) in [(2, 0), (3, 1)] {
+        world.machines.borrow_mut()[..restored].clone_from_slice(&earlier.machines[..restored]);
+        world.command("setup").await.unwrap();
+        let is_ban = |it: &&_| matches!(it, OperatorRequest::Operation(Operation::AddBan(_)));
+        assert_eq!(
+            world.cluster.script().operator_requests.iter().filter(is_ban).count(),
+            expected
+        );
+    }
+}
+
+#[tokio::test]
+async fn rebuild_lists_the_newest_limits() {
+    let (world, _) = fleet().await;
+    let gate = |approvals: u8| format!("gate = [{{ name = 'review', approvals = {approvals} }}]");
+    let client = api::Client::new(vec![world.cluster.address().clone()]);
+    limits::remember(&world.folder(), &client, |_| gate(2)).await.unwrap();
+    let describe = |record: &_| limits::describe(&world.folder(), record).unwrap().concat();
+
+    let mut record = spare(&world);
+    for expected in ["eve (viewer)", "person bob", "review.approvals = 2"] {
+        assert!(describe(&record).contains(expected), "{}", describe(&record));
+    }
+
+    // 0.6.0 updates only the record.
+    record.services.values_mut().for_each(|it| it.policy = Some(gate(3)));
+    assert!(describe(&record).contains("review.approvals = 3"));
+    limits::forget(&world.folder(), &"person bob".parse().unwrap()).unwrap();
+    assert!(!describe(&record).contains("person bob"));
+}
+
+fn spare(world: &World) -> FleetRecord {
+    let text = fs::read_to_string(world.folder().join("record.json")).unwrap();
+    FleetRecord::decode(&text).unwrap().unwrap()
+}

@@ -1,0 +1,232 @@
+//! Runs whole commands on hosts in memory, with a scripted cluster.
+
+use std::{
+    cell::{Cell, RefCell},
+    fs,
+    path::PathBuf,
+    rc::Rc,
+};
+
+use api::{
+    Client, Failure,
+    fake::{FakeAgent, Script},
+    v1,
+};
+use clap::Parser;
+use model::ServiceName;
+use tempfile::TempDir;
+
+use super::machine::Machine;
+use crate::{
+    Change, Frontend, HostError, Meter, Report, Request, Scope, Session,
+    fleet_file::export,
+    local::LocalState,
+    options::{Destination, Setup, SshArgs},
+    saved_fleets::Fleets,
+    setup,
+    ssh::{Fault, Transport},
+};
+
+const LOCAL_FILES: [&str; 2] = ["setup.json", "record.json"];
+
+pub(super) struct World {
+    pub(super) machines: RefCell<Vec<Machine>>,
+    /// The changing requests that succeed before all connections are cut.
+    pub(super) budget: Cell<usize>,
+    /// The application that has every service, if it is not that of the current folder.
+    pub(super) owner: Cell<Option<&'static str>>,
+    pub(super) home: TempDir,
+    pub(super) cluster: FakeAgent,
+}
+
+pub(super) struct Snapshot {
+    pub(super) machines: Vec<Machine>,
+    local: [Vec<u8>; 2],
+}
+
+#[derive(Parser)]
+struct Arguments {
+    #[command(flatten)]
+    setup: Setup,
+}
+
+impl World {
+    pub(super) async fn new(hosts: usize) -> Rc<Self> {
+        Rc::new(Self {
+            machines: RefCell::new((1..=hosts).map(Machine::new).collect()),
+            budget: Cell::new(usize::MAX),
+            owner: Cell::new(None),
+            // The fleet's folder is synced at each write.
+            home: tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap(),
+            cluster: FakeAgent::start(Script::default()).await,
+        })
+    }
+
+    pub(super) fn folder(&self) -> PathBuf {
+        Fleets::at(self.home.path()).setup_folder("prod")
+    }
+
+    pub(super) fn snapshot(&self) -> Snapshot {
+        let local = LOCAL_FILES.map(|name| fs::read(self.folder().join(name)).unwrap());
+        Snapshot { machines: self.machines.borrow().clone(), local }
+    }
+
+    pub(super) fn restore(&self, snapshot: &Snapshot) {
+        self.machines.replace(snapshot.machines.clone());
+        for (name, content) in LOCAL_FILES.iter().zip(&snapshot.local) {
+            fs::write(self.folder().join(name), content).unwrap();
+        }
+    }
+
+    /// Runs `setup`, or the edit of another command. `~` is the home folder.
+    pub(super) async fn command(self: &Rc<Self>, line: &str) -> Result<String, Failure> {
+        // Several such futures would overflow a test's stack.
+        Box::pin(self.run_command(line)).await
+    }
+
+    async fn run_command(self: &Rc<Self>, line: &str) -> Result<String, Failure> {
+        self.publish();
+        let ssh = SshArgs::default();
+        let local = LocalState::open(Fleets::at(self.home.path()), None, true)?;
+        fs::create_dir_all(&local.folder).unwrap();
+        let mut session = Session::new(Box::new(self.clone()), local, &ssh, Vec::new())?;
+        session.ssh = Box::new(self.clone());
+        let session = &mut session.with_cluster().await?;
+
+        let line = line.replace('~', self.home.path().to_str().unwrap());
+        let words: Vec<&str> = line.split(' ').collect();
+        let (hosts, scope) = match words[..] {
+            ["export"] => return export(session).await,
+            ["setup", ..] => {
+                let args = Arguments::parse_from(words).setup;
+                return Ok(Box::pin(setup::run(session, &args, "ann")).await?.details.concat());
+            }
+            ["uninstall", host] => {
+                (Vec::new(), Scope::Fleet { leaving: vec![host.parse().unwrap()] })
+            }
+            [verb, _, ref hosts @ ..] => {
+                let names: Vec<_> = hosts.iter().map(|it| it.parse().unwrap()).collect();
+                let scope = if verb == "remove" {
+                    Scope::Fleet { leaving: Vec::new() }
+                } else {
+                    Scope::Hosts
+                };
+                (session.select(&names)?, scope)
+            }
+            _ => panic!("unknown command: {line}"),
+        };
+        let change = Change::prepare(session, &ssh, (&hosts, scope), |record, hosts| {
+            match words[0] {
+                "configure" => record.set_file(hosts, "mine.toml", Some(words[1])),
+                "add-person" => record.set_file(hosts, "25-person-eve.toml", Some(words[1])),
+                "remove-person" => record.remove_person(hosts, &words[1].parse().unwrap()),
+                "remove" => {
+                    record.remove_from(hosts, &[words[1].parse().unwrap()]);
+                    record.remove_service(&words[1].parse().unwrap(), false);
+                }
+                _ => (),
+            }
+            Ok(())
+        });
+        Ok(Box::pin(change).await?.apply(session).await?.concat())
+    }
+
+    /// Makes the cluster report what the agents have loaded.
+    fn publish(&self) {
+        let mut cluster = v1::ClusterShowResponse::default();
+        let mut status = v1::StatusResponse { fleet_level: 3, ..Default::default() };
+        for machine in self.machines.borrow().iter() {
+            let Some(files) = &machine.agent else { continue };
+            let host = format!("h{}", machine.number);
+            for service in files.services() {
+                let known = status.services.iter().position(|it| it.service == service);
+                let index = known.unwrap_or_else(|| {
+                    status.services.push(v1::ServiceStatus { service, ..Default::default() });
+                    status.services.len() - 1
+                });
+                status.services[index]
+                    .hosts
+                    .push(v1::HostStatus { host: host.clone(), ..Default::default() });
+            }
+            let address = files.address().unwrap().to_string();
+            cluster.hosts.push(v1::FleetHost {
+                host,
+                address,
+                quiet_ms: Some(0),
+                ..Default::default()
+            });
+        }
+        let mut script = self.cluster.script();
+        script.cluster = Some(Ok(cluster));
+        script.status = Some(Ok(status));
+    }
+}
+
+impl Transport for Rc<World> {
+    fn hostname(&self, _: &Destination) -> Option<String> {
+        None
+    }
+
+    fn uses_proxy(&self, _: &Destination) -> bool {
+        false
+    }
+
+    fn run(
+        &self,
+        host: &Destination,
+        action: &str,
+        requests: &[Request<'_>],
+        _: Meter,
+    ) -> Result<Report, HostError> {
+        let error =
+            |fault| HostError { fault, host: host.clone(), text: format!("{host}: {action}") };
+        let index = host.name.as_str()[1..].parse::<usize>().unwrap() - 1;
+        let mut output = String::new();
+        for request in requests {
+            let before = self.machines.borrow()[index].clone();
+            if before.is_off || self.budget.get() == 0 {
+                return Err(error(Fault::Unreachable));
+            }
+            output +=
+                &self.machines.borrow_mut()[index].run(request).ok_or(error(Fault::Request))?;
+
+            let after = &self.machines.borrow()[index];
+            self.budget.set(self.budget.get() - usize::from(*after != before));
+            if after.agent != before.agent {
+                self.publish();
+            }
+        }
+        Ok(Report(output))
+    }
+}
+
+#[ports::async_trait(?Send)]
+impl Frontend for Rc<World> {
+    fn progress(&self, _: &str) {}
+
+    fn warn(&self, _: &str) {}
+
+    fn meter(&self, _: &'static str) -> Meter {
+        Box::new(|_, _| ())
+    }
+
+    fn confirm(&self, _: &str) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn is_interactive(&self) -> bool {
+        false
+    }
+
+    fn policy_text(&self, _: &v1::Policy) -> String {
+        String::new()
+    }
+
+    fn other_owner(&self, _: &v1::StatusResponse, _: &ServiceName) -> Option<(String, String)> {
+        Some((self.owner.get()?.to_owned(), "blog".to_owned()))
+    }
+
+    async fn client(&self, _: &[String], _: &str) -> Result<Client, Failure> {
+        Ok(Client::new(vec![self.cluster.address().clone()]))
+    }
+}
