@@ -145,6 +145,11 @@ fn is_default(key: &[&str], value: &Value, admin: &str) -> bool {
         | (["service", _, "port" | "beside"] | [.., "balancer", "port"], _)
         | ([.., "site", "compress" | "access_log"], "true")
         | ([.., "site", "hold"], "3s")
+        | ([.., "gate", _, "at"], "start")
+        | ([.., "gate", _, "zone"], "UTC")
+        | ([.., "gate", _, "every_weeks"], "1")
+        | ([.., "alarm", _, "lasting"], "1m")
+        | ([.., "alarm", _, "then"], "halt")
         | ([.., "policy", "after_canary"], _)
         | ([.., "policy", "probation"], "0s" | "5m")
         | ([.., "policy", "rollback_parallel"], "1" | "100") => true,
