@@ -1,8 +1,10 @@
 //! The configuration files and units that `setup` writes.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
+    rc::Rc,
 };
 
 use config::Settings;
@@ -75,8 +77,8 @@ impl ConfigFiles {
     /// The value of a key in the last file that sets it. Works on an incomplete configuration too.
     pub fn value(&self, path: &[&str]) -> Option<Value> {
         self.0.values().rev().find_map(|text| {
-            let root = Value::Table(parse(text)?);
-            path.iter().try_fold(&root, |value, key| value.get(key)).cloned()
+            let (first, rest) = path.split_first()?;
+            rest.iter().try_fold(parse(text)?.get(*first)?, |value, key| value.get(key)).cloned()
         })
     }
 
@@ -101,7 +103,7 @@ impl ConfigFiles {
         let part = |(name, text): (&String, &String)| {
             let table = parse(text)?;
             let own = service_table(service, services_in(&table)?.get(service.as_str())?.clone());
-            Some((name.clone(), if own == table { text.clone() } else { own.to_string() }))
+            Some((name.clone(), if own == *table { text.clone() } else { own.to_string() }))
         };
         Self(self.0.iter().filter_map(part).collect())
     }
@@ -203,11 +205,7 @@ impl ConfigFiles {
     }
 
     pub fn services(&self) -> BTreeSet<String> {
-        self.0
-            .values()
-            .filter_map(|text| services_in(&parse(text)?).cloned())
-            .flat_map(|it| it.into_iter().map(|(name, _)| name))
-            .collect()
+        self.0.values().flat_map(|text| services_of(text)).collect()
     }
 
     /// These files with only the `[service.*]` tables of `services`. A file from which a table is
@@ -217,6 +215,7 @@ impl ConfigFiles {
         let filter = |(name, text): (String, String)| {
             let Some(mut table) = parse(&text)
                 .filter(|it| services_in(it).is_some_and(|all| !all.keys().all(|it| is_kept(it))))
+                .map(Rc::unwrap_or_clone)
             else {
                 return Some((name, text));
             };
@@ -278,10 +277,21 @@ pub(crate) fn is_secret(key: &str, value: &str) -> bool {
             .any(|rest| !rest.starts_with(['"', ' ']))
 }
 
-pub(crate) fn parse(text: &str) -> Option<Table> {
-    let text = model::text::fix_line_ends(text);
-    tomldepth::check(&text).ok()?;
-    text.parse().ok()
+/// A command looks up many keys in the same few files, so each text is parsed once.
+pub(crate) fn parse(text: &str) -> Option<Rc<Table>> {
+    thread_local!(static PARSED: RefCell<BTreeMap<String, Rc<Table>>> = RefCell::default());
+    PARSED.with_borrow_mut(|parsed| {
+        if let Some(table) = parsed.get(text) {
+            return Some(table.clone());
+        }
+        let fixed = model::text::fix_line_ends(text);
+        tomldepth::check(&fixed).ok()?;
+        Some(parsed.entry(text.to_owned()).or_insert(Rc::new(fixed.parse().ok()?)).clone())
+    })
+}
+
+pub(crate) fn services_of(text: &str) -> Vec<String> {
+    parse(text).and_then(|it| Some(services_in(&it)?.keys().cloned().collect())).unwrap_or_default()
 }
 
 fn services_in(file: &Table) -> Option<&Table> {

@@ -209,12 +209,13 @@ impl FleetRecord {
     fn group_files(&mut self, mut hosts: Vec<HostRecord>) {
         for (name, service) in self.services.iter_mut().filter(|(_, it)| !it.hosts.is_empty()) {
             let members = hosts.iter_mut().filter(|host| service.hosts.contains(&host.name));
-            service.files = take_common(members.collect(), |file| {
-                file.service_names() == [name.clone()] || file.0.values().all(|it| is_withheld(it))
+            service.files = take_common(members.collect(), |text| {
+                files::services_of(text) == [name.as_str()] || is_withheld(text)
             });
         }
         if !hosts.is_empty() {
-            self.files = take_common(hosts.iter_mut().collect(), |file| file.services().is_empty());
+            self.files =
+                take_common(hosts.iter_mut().collect(), |text| files::services_of(text).is_empty());
         }
         self.services.retain(|_, service| !service.is_removed() || service.site.is_some());
         self.hosts = hosts;
@@ -228,15 +229,14 @@ impl ServiceRecord {
     }
 }
 
-fn take_common(
-    hosts: Vec<&mut HostRecord>,
-    is_wanted: impl Fn(&ConfigFiles) -> bool,
-) -> ConfigFiles {
-    let mut common = hosts.first().map(|host| host.files.shared()).unwrap_or_default();
-    common.0.retain(|name, text| {
-        hosts.iter().all(|host| host.files.0.get(name) == Some(text))
-            && is_wanted(&hosts[0].files.only(name))
+fn take_common(hosts: Vec<&mut HostRecord>, is_wanted: impl Fn(&str) -> bool) -> ConfigFiles {
+    let first = hosts.first().into_iter().flat_map(|host| &host.files.0);
+    let common = first.filter(|(name, text)| {
+        is_wanted(text)
+            && !files::is_generated(name)
+            && hosts.iter().all(|host| host.files.0.get(*name) == Some(text))
     });
+    let common = ConfigFiles(common.map(|(name, text)| (name.clone(), text.clone())).collect());
     for host in hosts {
         host.files.0.retain(|name, _| !common.0.contains_key(name));
     }

@@ -1,6 +1,6 @@
 //! The policies in a fleet file. They are applied to the log, key by key.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, rc::Rc};
 
 use api::{Failure, v1};
 use model::{Policy, ServiceName};
@@ -37,7 +37,8 @@ pub(super) fn named_tables<'a>(
 
 /// A policy's values by their keys, such as `gate.review.approvals`.
 pub(crate) fn keys(text: &str) -> BTreeMap<String, String> {
-    let mut policy: Table = [PACE, text].into_iter().filter_map(files::parse).flatten().collect();
+    let mut policy: Table =
+        [PACE, text].into_iter().filter_map(files::parse).flat_map(Rc::unwrap_or_clone).collect();
     for kind in NAMED {
         let tables: Table =
             named_tables(&policy, kind).map(|(name, it)| (name.to_owned(), it.clone())).collect();
@@ -56,7 +57,7 @@ impl FleetFile {
         let Some(mut wanted) = self.services.get(service).and_then(|it| it.policy.clone()) else {
             return Ok(None);
         };
-        let current = files::parse(current).unwrap_or_default();
+        let current = Rc::unwrap_or_clone(files::parse(current).unwrap_or_default());
         for kind in NAMED {
             let Some(Value::Array(added)) = wanted.get_mut(kind) else { continue };
             let mut tables = Vec::new();
