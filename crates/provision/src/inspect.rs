@@ -1,15 +1,17 @@
 //! Reads the state of a fleet's hosts.
 
+pub(crate) mod caddy;
+pub(crate) mod facts;
+pub(crate) mod firewall;
+pub(crate) mod network;
+
 use std::collections::BTreeMap;
 
 use api::Failure;
 use model::HostId;
 
-use crate::{
-    Session, collect_all,
-    facts::Host,
-    record::{self, FleetRecord},
-};
+use self::facts::Host;
+use crate::{Session, collect_all, import::store::spare, record::FleetRecord};
 
 pub(crate) struct Inspection {
     /// Oldest first.
@@ -28,7 +30,7 @@ impl Inspection {
         // Without the hosts that a colleague has added, Caddy would lose them.
         let ca = session.local.ca_certificate()?;
         let own: Vec<_> = all.hosts.iter().filter(|it| it.is_set_up(ca.as_deref())).collect();
-        let stored = FleetRecord::choose(record::spare(session)?, &own);
+        let stored = FleetRecord::choose(spare(session)?, &own);
         for known in stored.hosts.iter().filter(|it| session.is_member(&it.name)) {
             let next =
                 Some(format!("name your own login: `deployinator setup USER@{}`", known.name));

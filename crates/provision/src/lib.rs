@@ -1,47 +1,48 @@
 //! Sets up and maintains the hosts of a fleet from the user's machine, with SSH and the fleet's CA.
 //!
-//! A command first inspects the hosts, and derives its plan from their state. So an interrupted run
-//! can be repeated. Hosts are handled one at a time, so that SSH prompts do not mix and a majority
-//! of the agents keeps running.
+//! A [`Change`] takes these steps, each with its module: `inspect` the hosts, `import` their edits
+//! into the `record`, `edit` it, derive a `plan`, `check` and confirm that, and `apply` it.
+//!
+//! The plan follows from the hosts' state, so an interrupted run can be repeated. Hosts are handled
+//! one at a time, so that SSH prompts do not mix and a majority of the agents keeps running.
 //!
 //! Out of scope: the terminal, which is behind [`Frontend`], and rollouts, which the agents carry
 //! out.
 
-pub mod caddy;
-pub mod certificates;
-pub mod cluster;
-pub mod edits;
-pub mod facts;
+mod apply;
+mod change;
+mod check;
+mod commands;
+mod edit;
 mod failures;
-pub mod files;
-mod firewall;
-pub mod fleet_file;
+mod import;
 mod inspect;
-pub mod limits;
 pub mod local;
-mod lost_hosts;
-mod network;
 pub mod options;
-mod packages;
-pub mod programs;
-pub mod record;
-pub mod recover;
-pub mod replace_ca;
-mod request;
-pub mod saved_fleets;
+mod plan;
+mod record;
 mod session;
-pub mod setup;
 mod ssh;
 #[cfg(test)]
 mod tests;
 
 pub use self::{
+    apply::{certificates, edits::Edit, programs, reload},
+    change::{Change, Scope},
+    check::departure::check_departure,
+    commands::{export::export, recover, replace_ca, setup},
+    edit::fleet_file::FleetFile,
     failures::{RECOVER_HINT, collect_all, incomplete, lost_host_hint, unchanged},
-    network::resolve,
-    request::Request,
-    session::{Frontend, Meter, Session},
-    setup::change::{Change, Scope},
-    ssh::{HostError, Report},
+    inspect::{
+        caddy::access_log,
+        facts::{Host, version_number},
+        network::resolve,
+    },
+    local::saved_fleets,
+    plan::summary::Summary,
+    record::files,
+    session::{Frontend, Meter, Session, cluster, limits},
+    ssh::{HostError, Report, request::Request},
 };
 
 /// Joins the items with commas.

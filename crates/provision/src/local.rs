@@ -1,5 +1,7 @@
 //! The fleet's folder on the user's machine: the CA, the certificates and the list of hosts.
 
+pub mod saved_fleets;
+
 use std::{
     env,
     error::Error,
@@ -15,10 +17,8 @@ use ports::fault::Chain;
 use serde::{Deserialize, Serialize};
 use tls::{Authority, Kind};
 
-use crate::{
-    options::Destination,
-    saved_fleets::{Fleets, SavedFleet},
-};
+use self::saved_fleets::{Fleets, SavedFleet};
+use crate::options::Destination;
 
 const DEFAULT_FLEET: &str = "prod";
 const OTHER_NAME_HINT: &str = "to create a new fleet, give it another name: `--fleet NAME`";
@@ -472,8 +472,9 @@ mod tests {
         let mut local = LocalState::open(Fleets::at(home.path()), None, false).unwrap();
         local.initialize().unwrap();
         local.save_hosts(hosts(&["h1"]), &[]).unwrap();
-        let state =
-            |local: &LocalState| (local.ca_certificate(), crate::certificates::people(local));
+        let state = |local: &LocalState| {
+            (local.ca_certificate(), crate::apply::certificates::people(local))
+        };
         let old = state(&local);
         let mut replace = || {
             local.begin_ca_replacement(&local.fleet.clone()).unwrap();

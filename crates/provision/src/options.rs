@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use model::{HostId, ServiceName};
 use serde::{Deserialize, Serialize};
 
-use crate::caddy::{Hold, Site};
+use crate::record::site::{Hold, Site};
 
 /// Options of the commands that reach hosts by SSH.
 #[derive(Debug, Clone, Default, Args)]

@@ -7,9 +7,8 @@
 //! Settings are kept as whole files, because their names decide which value wins.
 
 mod derive;
-mod edit;
-mod import;
-mod store;
+pub mod files;
+pub(crate) mod site;
 pub(crate) mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,13 +16,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{HostId, ServiceName};
 use serde::{Deserialize, Serialize};
 
-pub use self::store::{SPARE_FILE, Transaction, spare};
-pub(crate) use self::{derive::Ports, store::is_withheld};
-use crate::{
-    caddy::Site,
-    files::{self, ConfigFiles},
-    options::Destination,
-};
+pub(crate) use self::derive::Ports;
+use self::{files::ConfigFiles, site::Site};
+use crate::options::Destination;
+
+/// Precedes the digest that stands in for another host's file.
+pub(crate) const WITHHELD: &str = "withheld sha256:";
+
+pub(crate) fn is_withheld(text: &str) -> bool {
+    text.starts_with(WITHHELD)
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FleetRecord {
@@ -36,10 +38,10 @@ pub struct FleetRecord {
     pub(crate) files: ConfigFiles,
     pub(crate) disables_jobs: bool,
     /// The serial of each key's last change.
-    changed_at: BTreeMap<String, u64>,
+    pub(crate) changed_at: BTreeMap<String, u64>,
     /// The serials that were made from a fleet file. 0.6.0 drops them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    origins: BTreeMap<u64, Origin>,
+    pub(crate) origins: BTreeMap<u64, Origin>,
 }
 
 /// An admin's fleet file.
@@ -129,7 +131,7 @@ impl FleetRecord {
     }
 
     /// The files of the fleet and of these services.
-    fn shared_files(&self, services: &[ServiceName]) -> ConfigFiles {
+    pub(crate) fn shared_files(&self, services: &[ServiceName]) -> ConfigFiles {
         let mut files = self.files.clone();
         for service in services.iter().filter_map(|name| self.services.get(name)) {
             files.0.extend(service.files.0.clone());
@@ -199,7 +201,7 @@ impl FleetRecord {
         self.group_files(hosts);
     }
 
-    fn expanded_hosts(&self) -> Vec<HostRecord> {
+    pub(crate) fn expanded_hosts(&self) -> Vec<HostRecord> {
         let expand =
             |host: &HostRecord| HostRecord { files: self.files_of(&host.name), ..host.clone() };
         self.hosts.iter().map(expand).collect()

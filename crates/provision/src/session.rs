@@ -1,5 +1,9 @@
 //! One command's access to a fleet: its folder, its hosts and its cluster.
 
+pub mod cluster;
+pub mod limits;
+pub(crate) mod lost_hosts;
+
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
@@ -12,8 +16,8 @@ use config::Settings;
 use model::HostId;
 
 use crate::{
-    HostError, RECOVER_HINT, Report, Request, cluster, collect_all,
-    facts::{Facts, Host},
+    HostError, RECOVER_HINT, Report, Request, collect_all,
+    inspect::facts::{Facts, Host},
     join,
     local::{LocalState, RecordedHost, failed},
     lost_host_hint,

@@ -1,6 +1,8 @@
 //! Sends requests to `host.sh` on a host, through the system's `ssh`. Host key checking is left as
 //! the user configured it.
 
+pub(crate) mod request;
+
 use std::{
     cell::RefCell,
     collections::BTreeMap,
@@ -16,15 +18,15 @@ use std::{
 use api::{Exit, Failure};
 use tempfile::TempDir;
 
-use crate::{Meter, Request, options::Destination, request};
+use crate::{Meter, Request, options::Destination};
 
 const SCRIPT: &str = concat!(
-    include_str!("scripts/remove.sh"),
-    include_str!("scripts/programs.sh"),
-    include_str!("scripts/packages.sh"),
-    include_str!("scripts/caddy.sh"),
-    include_str!("scripts/network.sh"),
-    include_str!("scripts/host.sh")
+    include_str!("ssh/scripts/remove.sh"),
+    include_str!("ssh/scripts/programs.sh"),
+    include_str!("ssh/scripts/packages.sh"),
+    include_str!("ssh/scripts/caddy.sh"),
+    include_str!("ssh/scripts/network.sh"),
+    include_str!("ssh/scripts/host.sh")
 );
 const REPORT_PREFIX: &str = "deployinator-setup ";
 /// The exit code of `ssh` for its own errors.
@@ -410,7 +412,7 @@ mod tests {
     /// The script runs below a temporary folder, and without systemd.
     #[test]
     fn host_in_memory_behaves_like_the_script() {
-        use crate::{facts::Facts, request::Action, tests::machine::Machine};
+        use crate::{inspect::facts::Facts, ssh::request::Action, tests::machine::Machine};
 
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("run")).unwrap();
@@ -466,7 +468,7 @@ mod tests {
 
     #[test]
     fn debian_postrm_embeds_the_removal_script() {
-        let (_, functions) = include_str!("scripts/remove.sh").split_once("\n\n").unwrap();
+        let (_, functions) = include_str!("ssh/scripts/remove.sh").split_once("\n\n").unwrap();
         assert!(include_str!("../../../packaging/debian/postrm").contains(functions));
     }
 }

@@ -8,7 +8,11 @@ use std::{collections::BTreeMap, fs, rc::Rc};
 use api::{Exit, Operation, fake::OperatorRequest};
 
 use self::world::{Snapshot, World};
-use crate::{caddy::SITES_DIR, files::CONFIG_DIR, limits, record::FleetRecord};
+use crate::{
+    inspect::caddy::SITES_DIR,
+    record::{FleetRecord, files::CONFIG_DIR},
+    session::limits,
+};
 
 const PASSWORD: &str = "respond 401";
 

@@ -7,10 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::{Exit, Operation, v1};
 use model::{HostId, fleet::Ban};
 use provision::{
-    Change, Scope, Session,
+    Change, Edit, Host, Scope, Session,
     certificates::{self, stored, stored_key},
-    edits::Edit,
-    facts::Host,
     files, incomplete,
     local::CERTIFICATE_DAYS,
     unchanged,

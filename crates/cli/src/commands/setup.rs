@@ -3,11 +3,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use model::ServiceName;
-use provision::{
-    fleet_file::{self, FleetFile},
-    options::Setup,
-    setup::Summary,
-};
+use provision::{FleetFile, Summary, options::Setup};
 
 use super::{Context, operator_name, shared::session};
 use crate::{failure::Failure, render::Done};
@@ -16,7 +12,7 @@ pub(super) async fn run(context: &mut Context, args: &Setup) -> Result<u8, Failu
     provision::setup::check_options(args)?;
     if args.export {
         let session = session::for_export(context, &args.ssh).await?;
-        context.printer.fleet_file(&fleet_file::export(&session).await?);
+        context.printer.fleet_file(&provision::export(&session).await?);
         if context.printer.is_closed() {
             return Err(Failure::new(api::Exit::Failed, "the export could not be written", None));
         }

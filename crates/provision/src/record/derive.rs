@@ -3,11 +3,11 @@
 use model::{HostId, ServiceName};
 use serde::{Deserialize, Serialize};
 
-use super::{FleetRecord, ServiceRecord};
-use crate::{
+use super::{
+    FleetRecord, ServiceRecord,
     files::{ConfigFiles, NO_JOBS_FILE, service_key},
-    join,
 };
+use crate::join;
 
 /// The health check interval for every ten hosts. It grows with the fleet, because Caddy checks
 /// each port of each host.

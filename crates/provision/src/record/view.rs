@@ -6,12 +6,11 @@ use model::HostId;
 use sha2::{Digest as _, Sha256};
 use toml::{Table, Value};
 
-use super::{FleetRecord, Origin, SiteRecord};
-use crate::{
+use super::{
+    FleetRecord, Origin, SiteRecord,
     files::{self, ConfigFiles},
-    fleet_file::policy,
-    join,
 };
+use crate::{edit::fleet_file::policy, join};
 
 /// Parts of the keys that grant rights or run programs. A difference lists them first.
 const SENSITIVE: [&str; 10] = [

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::{
     Request,
-    caddy::{CADDYFILE, OWN_CADDYFILE, SITES_DIR},
-    files::{CONFIG_DIR, ConfigFiles, TLS_DIR},
-    request::Action,
+    inspect::caddy::{CADDYFILE, OWN_CADDYFILE, SITES_DIR},
+    record::files::{CONFIG_DIR, ConfigFiles, TLS_DIR},
+    ssh::request::Action,
 };
 
 #[derive(Debug, Clone, Default, PartialEq)]

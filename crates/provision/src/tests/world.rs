@@ -19,11 +19,9 @@ use tempfile::TempDir;
 use super::machine::Machine;
 use crate::{
     Change, Frontend, HostError, Meter, Report, Request, Scope, Session,
-    fleet_file::export,
-    local::LocalState,
+    commands::{export::export, setup},
+    local::{LocalState, saved_fleets::Fleets},
     options::{Destination, Setup, SshArgs},
-    saved_fleets::Fleets,
-    setup,
     ssh::{Fault, Transport},
 };
 

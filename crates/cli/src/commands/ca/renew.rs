@@ -5,11 +5,9 @@ use std::time::Duration;
 use api::Exit;
 use model::key::KeyId;
 use provision::{
-    Request, Session,
+    Host, Request, Session,
     certificates::{self, NewKey},
-    cluster,
-    facts::Host,
-    incomplete, join, unchanged,
+    cluster, incomplete, join, unchanged,
 };
 use tls::Kind;
 use tokio::time::timeout;

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use api::{Exit, v1::StatusResponse};
 use provision::{
-    Change, Scope, Session, collect_all,
-    edits::Edit,
-    facts::Host,
+    Change, Edit, Host, Scope, Session, collect_all,
     files::{self, ConfigFiles},
     join, unchanged,
 };

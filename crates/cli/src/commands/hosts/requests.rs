@@ -4,7 +4,7 @@ use api::Exit;
 use model::HostId;
 use provision::{
     Session,
-    caddy::access_log::{self, Entry},
+    access_log::{self, Entry},
 };
 
 use crate::{

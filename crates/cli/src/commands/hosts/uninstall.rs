@@ -213,7 +213,7 @@ fn check_majority_without(cluster: &ClusterShowResponse, leaving: &HostId) -> Re
 fn delete(session: &Session, target: &Target, args: &Uninstall) -> Result<Vec<String>, Failure> {
     let Target { name, host, is_current } = target;
     session.progress(&format!("{name}: uninstalling"));
-    provision::caddy::reload::remove_sites(session, host)?;
+    provision::reload::remove_sites(session, host)?;
     let requests = [Request::Uninstall { deletes_data: args.delete_data }];
     let report = session.run(&host.ssh, "uninstall", &requests)?;
     if *is_current {

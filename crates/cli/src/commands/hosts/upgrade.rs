@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use provision::{
-    Report, Request, Session, cluster, collect_all,
-    facts::{Host, version_number},
+    Host, Report, Request, Session, cluster, collect_all,
     files::install_system_files,
     incomplete, join,
     programs::{self, Programs},
-    unchanged,
+    unchanged, version_number,
 };
 
 use crate::{
@@ -91,7 +90,7 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
     for host in
         hosts.iter().filter(|it| it.facts.caddy.sites().any(|it| it.features.has_directives))
     {
-        provision::caddy::reload::protect_directives(&session, host).map_err(incomplete)?;
+        provision::reload::protect_directives(&session, host).map_err(incomplete)?;
     }
 
     let summary = match lines.len() {

@@ -6,7 +6,7 @@ use api::{
     v1::{Removal, ServiceRequest, StatusResponse},
 };
 use model::{HostId, ServiceName, fleet::Operator};
-use provision::{Change, Request, Scope, Session, edits::Edit, join};
+use provision::{Change, Edit, Request, Scope, Session, join};
 
 use super::plan::Plan;
 use crate::{

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use api::Exit;
 use model::HostId;
-use provision::{
-    Change, Scope, Session, collect_all, facts::Host, join, lost_host_hint, setup::check_departure,
-};
+use provision::{Change, Host, Scope, Session, check_departure, collect_all, join, lost_host_hint};
 
 use crate::{
     args::{Destination, Uninstall},
@@ -109,7 +107,7 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         // A reload closes WebSocket connections, and so does stopping Caddy, so the reload warning
         // applies here too.
         if !is_whole_fleet || !front.host.facts.caddy.is_ours() {
-            provision::caddy::reload::warn(session, &front.host);
+            provision::reload::warn(session, &front.host);
         }
     }
     let with_caddy = targets.iter().filter(|it| it.host.facts.caddy.is_ours());

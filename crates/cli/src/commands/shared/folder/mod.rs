@@ -16,7 +16,7 @@ use std::{
 };
 
 use api::Exit;
-use provision::fleet_file::FleetFile;
+use provision::FleetFile;
 
 use self::exclusions::Exclusions;
 pub(crate) use self::exclusions::IGNORE_FILE;

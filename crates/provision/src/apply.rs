@@ -1,0 +1,253 @@
+//! Carries out a plan.
+
+pub mod certificates;
+pub(crate) mod edits;
+pub(crate) mod issuance;
+pub(crate) mod packages;
+pub mod programs;
+pub mod reload;
+pub(crate) mod sites;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api::Failure;
+use atomicfile::PRIVATE;
+use model::{HostId, ServiceName};
+use tokio::time::sleep;
+
+use self::certificates::NewKey;
+use crate::{
+    Request, Session,
+    change::Change,
+    check::readiness,
+    incomplete, join,
+    local::{CERTIFICATE_DAYS, RecordedHost},
+    options::Setup,
+    plan::{HostPlan, summary},
+    record::{
+        Origin,
+        files::{TLS_DIR, install_system_files},
+    },
+    session::cluster,
+    unchanged,
+};
+
+/// A host remembers a balancer's health checks for 8 s. The checks of Caddy's previous
+/// configuration did not say which port they were for, and prevent a blue-green update until the
+/// host has forgotten them.
+const OLD_CHECKS_EXPIRY: Duration = Duration::from_secs(9);
+
+impl Change {
+    /// Returns the warnings about closed ports.
+    pub async fn apply(&mut self, session: &mut Session) -> Result<Vec<String>, Failure> {
+        self.begin(session).await?;
+        self.finish(session).await?;
+        self.verify(session).await.map_err(incomplete)?;
+        Ok(self.inputs.findings.closed_ports.clone())
+    }
+
+    /// The first step of [`Self::apply`], for a command that has steps of its own before `finish`.
+    pub async fn begin(&mut self, session: &Session) -> Result<(), Failure> {
+        let transaction = &mut self.inputs.transaction;
+        transaction.begin(session).map_err(unchanged)?;
+        if session.members.is_ok() {
+            if transaction.has_gone_back() {
+                session.restore_bans(&transaction.record).await.map_err(unchanged)?;
+            }
+            session.remember_limits().await;
+        }
+        Ok(())
+    }
+
+    /// Writes one host ahead of Caddy and the others. With `reloads`, its agent reads even
+    /// unchanged files again.
+    pub fn write_host(
+        &mut self,
+        session: &Session,
+        name: &HostId,
+        reloads: bool,
+    ) -> Result<(), Failure> {
+        for mut edit in self.edits.extract_if(.., |edit| edit.host.name() == *name) {
+            edit.host.facts.is_refresh_due |= reloads;
+            edit.write(session).map_err(incomplete)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the remaining files, and then the record.
+    pub async fn finish(&mut self, session: &mut Session) -> Result<(), Failure> {
+        self.write(session, false).map_err(incomplete)?;
+        let changed = self.edits.iter().filter(|it| it.is_change() && it.host.facts.is_running);
+        let settings: Vec<_> = changed.map(|edit| &edit.settings).collect();
+        if session.members.is_ok() && !settings.is_empty() {
+            session.connect().await?;
+            cluster::wait(session, &settings, self.inputs.args.timeout).await?;
+        }
+
+        for name in &self.plan.without_front {
+            let gap = readiness::without_front(&self.plan, name);
+            session.warn(&format!("{}; {}", gap.text, gap.next.unwrap_or_default()));
+        }
+        self.commit(session)
+    }
+
+    /// Returns the summary's lines about the sites' features.
+    pub(crate) fn write(
+        &self,
+        session: &mut Session,
+        starts_agents: bool,
+    ) -> Result<BTreeSet<String>, Failure> {
+        let Self { edits, plan, inputs } = self;
+        for host in &plan.hosts {
+            session.progress(&summary::installing(host));
+            install_prerequisites(session, host)?;
+        }
+        if starts_agents {
+            edits::check(session, edits)?;
+        }
+        // Caddy goes first: if it rejects a site, no host waits for its health checks.
+        let mut features = BTreeSet::new();
+        for front in &plan.fronts {
+            features.extend(sites::apply(session, front)?);
+        }
+
+        // Record the new services first: once the hosts have their files, a resumed run could not
+        // tell that they are new.
+        session.local.record.pending_policies.extend(plan.fast.iter().cloned());
+        session.local.record.pending_probations.extend(plan.probation.iter().cloned());
+        record_grants(session, &plan.hosts, &inputs.args)?;
+        for edit in edits.iter().filter(|edit| edit.host.is_new()) {
+            edit.write(session)?;
+        }
+        // Record the hosts before any agent starts, because a later run must know every host that
+        // may be in a cluster.
+        if !plan.hosts.is_empty() {
+            let hosts = plan.hosts.iter().map(|host| recorded_host(session, host)).collect();
+            session.local.save_hosts(hosts, &session.extra_agents)?;
+        }
+
+        let mut changed = Vec::new();
+        for edit in edits {
+            let host = &edit.host;
+            if edit.is_change() && !host.is_new() {
+                edit.write(session).map_err(|mut failure| {
+                    if !changed.is_empty() {
+                        failure.text = format!(
+                            "{}\n  these keep the new one: {}",
+                            failure.text,
+                            join(&changed)
+                        );
+                    }
+                    failure
+                })?;
+                changed.push(host.name());
+            }
+            if starts_agents && !host.facts.is_running {
+                session.progress(&format!("{}: starting the agent", host.name()));
+                session.run(&host.ssh, "start the agent", &[Request::Activate])?;
+            }
+        }
+        Ok(features)
+    }
+
+    pub(crate) fn commit(&mut self, session: &Session) -> Result<(), Failure> {
+        let transaction = &mut self.inputs.transaction;
+        transaction.record = self.plan.record.clone();
+        transaction
+            .outdated
+            .retain(|name| self.plan.hosts.iter().all(|it| it.host.name() != *name));
+        let serial = self.inputs.file.as_ref().and_then(|file| file.serial.as_ref());
+        let origin =
+            serial.map(|it| Origin { admin: session.local.own_admin(), serial: *it.get_ref() });
+        transaction.commit(session, origin).map_err(incomplete)
+    }
+
+    /// Checks that the sites serve. Returns the summary's lines.
+    pub async fn verify(&self, session: &Session) -> Result<Vec<String>, Failure> {
+        let mut lines = Vec::new();
+        for front in &self.plan.fronts {
+            lines.extend(sites::verify(session, front, self.inputs.args.timeout).await?);
+        }
+        let existing = self.plan.fronts.iter().flat_map(|it| &it.sites).filter(|it| !it.is_new);
+        if existing.flat_map(|site| &site.backends).any(|backend| !backend.optional.is_empty()) {
+            session.progress("waiting until the hosts count only Caddy's new checks");
+            sleep(OLD_CHECKS_EXPIRY).await;
+        }
+        Ok(lines)
+    }
+}
+
+/// Installs what the agent needs to check a configuration. None of it affects a running agent.
+fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failure> {
+    let host = &plan.host;
+    if plan.installs_runc {
+        let next =
+            "install runc there yourself, or omit `--install` if you deploy no container images";
+        packages::install(session, host, &["runc"]).map_err(|error| error.or_next(next))?;
+    }
+    let mut requests = Vec::from_iter(host.needs_programs().then_some(Request::InstallPrograms));
+    requests.extend(plan.accounts.iter().map(|account| Request::AddAccount(account)));
+    requests.extend(install_system_files(&plan.system_files));
+    if !requests.is_empty() {
+        session.run(&host.ssh, "install", &requests)?;
+    }
+    if host.is_new() {
+        let key = NewKey::create(
+            session,
+            host,
+            TLS_DIR,
+            plan.settings.agent.advertise.ip(),
+            CERTIFICATE_DAYS,
+        )?;
+        key.record(&session.local, &host.name())?;
+        let ca = session.local.authority()?;
+        let trust = Request::Write {
+            path: format!("{TLS_DIR}/ca.crt"),
+            mode: PRIVATE,
+            content: ca.certificate().as_bytes(),
+        };
+        let requests: Vec<_> = [trust].into_iter().chain(key.install()).collect();
+        session.run(&host.ssh, "install its certificate", &requests)?;
+    }
+    Ok(())
+}
+
+fn recorded_host(session: &Session, plan: &HostPlan) -> RecordedHost {
+    let name = plan.host.name();
+    let address = plan.settings.agent.advertise;
+    // Keep a recorded address even if the agent now listens on all interfaces: the user may have
+    // widened `agent.listen` for another purpose.
+    let keeps_address = plan.host.facts.ssh_address != Some(address.ip())
+        && session
+            .local
+            .record
+            .hosts
+            .iter()
+            .any(|it| it.name == name && it.agent == address.to_string());
+    let agent = match keeps_address && !plan.host.is_new() {
+        true => address.to_string(),
+        false => session.agent_address(&plan.host, &plan.settings),
+    };
+    RecordedHost { name, ssh: plan.host.ssh.clone(), agent }
+}
+
+/// Records the services that this run adds to the named hosts. Once their files are written, a
+/// resumed run could not tell those from a service whose grant was revoked, or that a host has
+/// declared by itself.
+fn record_grants(session: &mut Session, plans: &[HostPlan], args: &Setup) -> Result<(), Failure> {
+    for HostPlan { host, settings, .. } in
+        plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh))
+    {
+        let known = host.facts.files.services();
+        let is_added = |name: &&ServiceName| {
+            host.is_new()
+                || args.rebuild
+                || ((args.file.is_some() || args.service.contains(name))
+                    && !known.contains(name.as_str()))
+        };
+        let added =
+            settings.services.keys().filter(is_added).map(|name| (host.name(), name.clone()));
+        session.local.record.pending_grants.extend(added);
+    }
+    session.local.save()
+}

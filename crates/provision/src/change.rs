@@ -1,0 +1,203 @@
+//! One change of a fleet: inspect, import, edit, derive, check, confirm and apply.
+
+use std::time::Duration;
+
+use api::{Failure, v1::StatusResponse};
+use model::HostId;
+
+use crate::{
+    Session,
+    apply::{
+        edits::{self, Edit},
+        programs::Programs,
+    },
+    check, collect_all,
+    edit::{fleet_file::FleetFile, site_request::SiteRequest},
+    import::store::Transaction,
+    inspect::{Inspection, facts::Host},
+    options::{Setup, SshArgs},
+    plan::{Findings, HostPlan, Plan, Planner, https::Front},
+    record::{FleetRecord, files::INVENTORY_FILE, view},
+};
+
+/// How long a command without `--timeout` waits for the cluster.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The hosts that a change needs, and brings up to date.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Scope {
+    /// The selected hosts. It grows to the fleet if a site must follow them.
+    Hosts,
+    /// All hosts but those that are leaving, with their inventories and sites.
+    Fleet { leaving: Vec<HostId> },
+}
+
+/// A checked and confirmed change.
+pub struct Change {
+    pub edits: Vec<Edit>,
+    pub(crate) inputs: Inputs,
+    /// Has no hosts and no fronts if the change leaves inventories and sites alone.
+    pub(crate) plan: Plan,
+}
+
+impl Change {
+    /// Changes no host. `edit` gets the imported record, and the names of the `selected` hosts.
+    pub async fn prepare(
+        session: &Session,
+        ssh: &SshArgs,
+        (selected, scope): (&[Host], Scope),
+        edit: impl FnOnce(&mut FleetRecord, &[HostId]) -> Result<(), Failure>,
+    ) -> Result<Self, Failure> {
+        let mut inspection = Inspection::complete(session, selected.to_vec())?;
+        let mut transaction = Transaction::open(session, &inspection.hosts)?;
+        transaction.readmit(selected.iter());
+        edit(&mut transaction.record, &Vec::from_iter(selected.iter().map(Host::name)))?;
+
+        let edits = collect_all(selected.iter().map(|host| derive(session, &transaction, host)))?;
+        let args = Setup { ssh: ssh.clone(), timeout: TIMEOUT, ..Setup::default() };
+        let mut inputs = Inputs::new(session, args, transaction)?;
+        let leaving = match scope {
+            Scope::Fleet { leaving } => leaving,
+            Scope::Hosts if edits.iter().any(Edit::needs_fleet) => Vec::new(),
+            Scope::Hosts => {
+                edits::check(session, &edits)?;
+                let plan = Plan { record: inputs.transaction.record.clone(), ..Plan::default() };
+                return Ok(Self { edits, inputs, plan });
+            }
+        };
+
+        inspection.unreached.retain(|name, _| !leaving.contains(name));
+        inspection.hosts.retain(|host| !leaving.contains(&host.name()));
+        inputs.hosts = inspection.require_all()?;
+        session.require_cluster()?;
+        inputs.status = session.status().await?;
+        inputs.members.iter_mut().for_each(|all| all.retain(|(name, _)| !leaving.contains(name)));
+        inputs.transaction.record.retain_hosts(|name| !leaving.contains(name));
+        let change = inputs.into_change(session).await?;
+        edits::check(session, &change.edits)?;
+        Ok(change)
+    }
+
+    /// The record before the edit.
+    pub fn before(&self) -> &FleetRecord {
+        &self.inputs.transaction.imported
+    }
+
+    /// The effects on Caddy, for a confirmation.
+    pub fn caddy_effects(&self) -> Vec<String> {
+        let changed = self.plan.fronts.iter().filter(|front| front.will_reload());
+        let effects = changed.map(|Front { host, sites, .. }| {
+            let effect = match sites.is_empty() && host.facts.caddy.is_ours() {
+                true => "has no other site, so it is uninstalled, with its certificates",
+                false => "reloads, which closes the WebSockets of all its sites",
+            };
+            format!("{}: Caddy {effect}", host.name())
+        });
+        effects.collect()
+    }
+
+    /// One line for each key that the edit changes.
+    pub fn differences(&self) -> Vec<String> {
+        view::describe(&view::compare(self.before(), &self.inputs.transaction.record, true))
+    }
+}
+
+/// The files of a host, if the rest of the fleet stays as it is.
+fn derive(session: &Session, transaction: &Transaction, host: &Host) -> Result<Edit, Failure> {
+    let name = host.name();
+    let mut after = transaction.record.derive(&name);
+    after.0.extend(host.facts.files.only(INVENTORY_FILE).0);
+    if !transaction.outdated.contains(&name) {
+        // A site's file changes only together with Caddy's.
+        after.0.retain(|name, _| !crate::record::files::is_derived(name));
+        let found = host.facts.files.clone().with_only(&after.service_names());
+        after
+            .0
+            .extend(found.0.into_iter().filter(|(name, _)| crate::record::files::is_derived(name)));
+    }
+    Edit::new(host.clone(), after, session.local.own_name().as_deref())
+}
+
+/// The facts from which a plan is made.
+pub(crate) struct Inputs {
+    pub(crate) args: Setup,
+    pub(crate) fleet: HostId,
+    pub(crate) hosts: Vec<Host>,
+    pub(crate) members: Option<Vec<(HostId, std::net::SocketAddr)>>,
+    pub(crate) programs: Programs,
+    pub(crate) ca: Option<String>,
+    pub(crate) transaction: Transaction,
+    pub(crate) file: Option<FleetFile>,
+    pub(crate) sites: Vec<SiteRequest>,
+    pub(crate) status: StatusResponse,
+    pub(crate) findings: Findings,
+}
+
+impl Inputs {
+    pub(crate) fn new(
+        session: &Session,
+        args: Setup,
+        transaction: Transaction,
+    ) -> Result<Self, Failure> {
+        let local = &session.local;
+        Ok(Self {
+            fleet: if args.rebuild { local.certified_name()? } else { local.fleet.clone() },
+            args,
+            hosts: transaction.hosts.clone(),
+            members: session.members.clone().ok(),
+            programs: Programs::default(),
+            ca: local.ca_certificate()?,
+            transaction,
+            file: None,
+            sites: Vec::new(),
+            status: StatusResponse::default(),
+            findings: Findings::default(),
+        })
+    }
+
+    /// Derives the files of the whole fleet, tests them, and asks the user.
+    pub(crate) async fn into_change(mut self, session: &Session) -> Result<Change, Failure> {
+        self.transaction.readmit(self.hosts.iter().filter(|it| it.is_set_up(self.ca.as_deref())));
+        let plan = check::run(session, &mut self).await.inspect_err(|_| {
+            if self.findings.has_opened_ports {
+                session.warn("only the rules of ufw were changed, and they stay");
+            }
+        })?;
+        Ok(Change { edits: plan.hosts.iter().map(HostPlan::edit).collect(), inputs: self, plan })
+    }
+
+    pub(crate) fn plan(&self, session: &Session) -> Result<Plan, Failure> {
+        let args = &self.args;
+        let planner = Planner {
+            args,
+            fleet: &self.fleet,
+            record: &session.local.record,
+            ca: self.ca.as_deref(),
+            members: self.members.as_deref(),
+            programs: &self.programs,
+            hosts: &self.hosts,
+            stored: &self.transaction.record,
+            file: self.file.as_ref(),
+            sites: &self.sites,
+            status: &self.status,
+            findings: &self.findings,
+        };
+        let checked = planner.plan().and_then(|plan| {
+            // Unlike the other flags, these can change any key.
+            if self.file.is_some() || !args.unset.is_empty() {
+                for host in plan.hosts.iter().filter(|it| !it.host.is_new()) {
+                    Edit::new(
+                        host.host.clone(),
+                        host.after.clone(),
+                        session.local.own_name().as_deref(),
+                    )?;
+                }
+            }
+            Ok(plan)
+        });
+        checked.map_err(|failure| match &self.file {
+            Some(file) => file.locate(failure),
+            None => failure,
+        })
+    }
+}

@@ -1,0 +1,96 @@
+//! Tests a plan on the hosts and their network, and asks the user.
+
+pub(crate) mod comparison;
+pub(crate) mod departure;
+pub(crate) mod firewalls;
+pub(crate) mod ports;
+pub(crate) mod readiness;
+pub(crate) mod survey;
+
+use api::Failure;
+
+use crate::{
+    Session,
+    apply::{programs, reload},
+    change::Inputs,
+    inspect::facts::Host,
+    plan::{Plan, pace::supports_fast_rollouts},
+};
+
+pub(crate) fn without_programs(hosts: &[Host]) -> Vec<&Host> {
+    hosts.iter().filter(|host| host.needs_programs()).collect()
+}
+
+/// Makes and tests the plan. Except in a dry run, it then copies the programs to a temporary
+/// folder.
+pub(crate) async fn run(session: &Session, inputs: &mut Inputs) -> Result<Plan, Failure> {
+    let args = &inputs.args.clone();
+    let draft = plan_addresses(session, inputs).await?;
+    let stored = &inputs.transaction.record;
+    let comparison =
+        inputs.file.as_ref().map(|it| comparison::compare(session, it, stored, &draft));
+    let comparison = comparison.transpose()?;
+
+    survey::check_jump_host(session, &draft.hosts).await?;
+    let host_warnings = draft.hosts.iter().map(|it| (&it.host, &it.warnings));
+    for (host, warnings) in
+        host_warnings.chain(draft.fronts.iter().map(|it| (&it.host, &it.warnings)))
+    {
+        warnings.iter().for_each(|warning| session.warn(&format!("{}: {warning}", host.name())));
+    }
+    inputs.findings.missing_files = survey::missing_files(session, args, &draft.hosts)?;
+    inputs.findings.missing_files.iter().for_each(|warning| session.warn(warning));
+    firewalls::check(session, args, &draft, &inputs.findings).await?;
+
+    draft.warnings_to_confirm.iter().for_each(|warning| session.warn(warning));
+    let borrows_account = args.user.is_none()
+        && draft.hosts.iter().any(|it| it.borrows_account && it.copied_from.is_none());
+    if !args.ssh.dry_run && (borrows_account || !draft.warnings_to_confirm.is_empty()) {
+        session.confirm(if args.hosts.is_empty() {
+            "change the hosts"
+        } else {
+            "set up the hosts"
+        })?;
+    }
+    let reloaded = draft.fronts.iter().filter(|front| front.will_reload()).map(|front| &front.host);
+    reload::confirm(session, reloaded, !args.ssh.dry_run)?;
+    if let Some(comparison) = comparison {
+        comparison::confirm(session, args, &comparison)?;
+        inputs.findings.kept = comparison.kept;
+    }
+
+    survey::check_packages(session, args, &draft, &mut inputs.findings)?;
+    if !args.ssh.dry_run {
+        firewalls::open(session, args, &draft, &mut inputs.findings)?;
+    }
+    firewalls::check_visitors(session, args, &draft).await;
+    // Skip the port test in a dry run that would open ports: they are still closed, so the test
+    // would fail.
+    let would_open = draft.hosts.iter().any(|host| firewalls::will_open_ports(args, host))
+        && draft.hosts.iter().all(|host| host.forbidden_ports.is_empty());
+    if !(args.ssh.dry_run && would_open) {
+        for front in &draft.fronts {
+            ports::check(session, &args.https, front, &inputs.status, &mut inputs.findings)?;
+        }
+    }
+    inputs.findings.closed_ports.iter().for_each(|warning| session.warn(warning));
+    if args.ssh.dry_run {
+        return inputs.plan(session);
+    }
+
+    session.local.initialize()?;
+    let bare = without_programs(&inputs.hosts);
+    let staged = programs::stage(session, &bare, &inputs.programs, draft.fleet_level)?;
+    inputs.findings.has_old_programs =
+        !staged.iter().filter_map(|report| report.get("version")).all(supports_fast_rollouts);
+    inputs.plan(session).inspect_err(|_| programs::discard(session, &bare))
+}
+
+/// A plan whose addresses work on this network.
+async fn plan_addresses(session: &Session, inputs: &mut Inputs) -> Result<Plan, Failure> {
+    inputs.findings.needs_ipv6 = survey::needs_ipv6(session, &inputs.plan(session)?.hosts)?;
+    for host in inputs.plan(session)?.hosts {
+        inputs.findings.routes.insert(host.host.name(), survey::route(session, &host).await);
+    }
+    inputs.plan(session)
+}

@@ -1,0 +1,130 @@
+//! `recover`: inspects all hosts after a loss, makes one plan, and runs the steps of the other
+//! commands. The plan follows from the hosts' state, so a repeated run resumes.
+
+mod majority;
+mod plan;
+mod planner;
+mod rebuild;
+mod steps;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use api::{Exit, Failure};
+use clap::Args;
+use model::HostId;
+
+pub use self::{
+    plan::{Plan, Step},
+    steps::apply,
+};
+use super::replace_ca;
+use crate::{
+    Session,
+    options::{Destination, ReplaceCa, SshArgs},
+};
+
+#[derive(Debug, Clone, Default, Args)]
+pub struct Options {
+    /// A host that returns, the new host if all are lost, or a login that this machine lacks; as
+    /// you pass it to ssh.
+    #[arg(value_name = "HOST")]
+    pub hosts: Vec<Destination>,
+    /// Confirm that these hosts are powered off, and stay off during the recovery.
+    #[arg(long, value_name = "NAME", num_args = 1..)]
+    pub lost: Vec<HostId>,
+    /// If two histories differ, keep that of this host.
+    #[arg(long, value_name = "NAME")]
+    pub keep: Option<HostId>,
+    /// If a host has changes that the cluster's log lacks, discard them.
+    #[arg(long)]
+    pub keep_log: bool,
+    /// Replace the CA if this machine has no working one. Everyone else then needs a new
+    /// certificate.
+    #[arg(long)]
+    pub replace_ca: bool,
+    /// Host for the sites that have lost all their front hosts. Default: the only remaining host.
+    #[arg(long, value_name = "NAME")]
+    pub front: Option<HostId>,
+    /// If all hosts are lost, restore this file from `cluster backup`.
+    #[arg(long, value_name = "FILE")]
+    pub from: Option<PathBuf>,
+    /// The programs for a new host, as for `setup`.
+    #[arg(long, value_name = "FOLDER")]
+    pub programs: Option<PathBuf>,
+    /// Add the rules that the fleet needs to ufw, on hosts where it is active.
+    #[arg(long)]
+    pub open_ports: bool,
+    /// How long each step waits for the cluster, or for a certificate.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
+    pub timeout: Duration,
+    /// Do not ask for confirmation. It never implies --lost, --keep or --replace-ca.
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub ssh: SshArgs,
+}
+
+/// Inspects the hosts, and changes nothing. `is_named` means that the user has chosen the fleet's
+/// name on this machine.
+pub async fn prepare(
+    session: &mut Session,
+    args: &Options,
+    is_named: bool,
+) -> Result<Plan, Failure> {
+    session.progress(&format!("checking the hosts of fleet {}", session.local.fleet));
+    let mut survey = survey::run(session, args).await?;
+
+    // The leader takes a while to miss a host that was just powered off.
+    let started = Instant::now();
+    while let Some(name) = survey.still_heard(&args.lost)
+        && started.elapsed() < args.timeout
+    {
+        session.progress(&format!("waiting until the leader no longer hears {name}"));
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        survey = survey::run(session, args).await?;
+    }
+
+    let mut plan = Plan::new(&survey, args)?;
+    if let Some(Step::Rebuild { .. }) = plan.steps.first() {
+        plan.notes.extend(crate::session::limits::describe(&session.local.folder, &survey.record)?);
+    }
+    if plan.steps.contains(&Step::ReplaceCa) {
+        let hosts = plan.survivors.iter().map(|it| it.host.ssh.clone()).collect();
+        let options = ReplaceCa { hosts, without: args.lost.clone(), ..ReplaceCa::default() };
+        plan.new_ca = Some(replace_ca::prepare(session, &options, is_named)?);
+    } else if args.replace_ca {
+        session.warn("this machine's CA works, so it is kept. If its key may have leaked: `deployinator ca replace`");
+    }
+    Ok(plan)
+}
+
+/// Lists what only a person can decide.
+pub async fn open_decisions(session: &Session) -> Result<Vec<String>, Failure> {
+    let mut lines = Vec::new();
+    for service in session.client.status(None).await?.services {
+        let name = &service.service;
+        if service.hosts.is_empty() {
+            lines.push(format!("no host runs {name}: `deployinator setup HOST --service {name}`"));
+        } else if is_down(&service) {
+            lines.push(format!("{name} does not serve yet; see why: `deployinator status {name}`"));
+        }
+        for hold in service.holds.iter().filter(|it| it.needs_person()) {
+            lines.push(format!("{name}: {}, until {}", hold.text, hold.ends_when));
+        }
+    }
+    Ok(lines)
+}
+
+fn is_down(service: &api::v1::ServiceStatus) -> bool {
+    service.completed.is_some() && service.stopped.is_none() && !service.capacity().serves()
+}
+
+fn refuse<T>(text: impl Into<String>, next: &str) -> Result<T, Failure> {
+    Err(Failure::new(Exit::Rejected, text, Some(next)))
+}

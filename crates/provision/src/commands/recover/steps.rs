@@ -1,0 +1,303 @@
+//! Carries out the plan of a recovery.
+
+use std::{fs, path::Path};
+
+use api::{Failure, Operation, v1};
+use model::{
+    HostId,
+    fleet::{Operator, since},
+};
+
+use super::{
+    Options,
+    majority::{self, NOT_READY},
+    plan::{self, Plan, Step},
+    survey::{Log, Surveyed},
+};
+use crate::{
+    Request, Session,
+    apply::certificates::{self, NewKey},
+    commands::{replace_ca, setup},
+    inspect::facts::Host,
+    local::{CERTIFICATE_DAYS, RecordedHost, failed},
+    options::{Https, Setup},
+    record::files::TLS_DIR,
+    session::{cluster, lost_hosts},
+};
+
+/// Returns the lines of the summary.
+pub async fn apply(
+    session: &mut Session,
+    plan: &Plan,
+    args: &Options,
+    operator: &Operator,
+) -> Result<Vec<String>, Failure> {
+    session.is_confirmed.set(true);
+    let mut setup = Setup {
+        hosts: plan.returning.iter().map(|it| it.host.ssh.clone()).collect(),
+        agent_port: api::DEFAULT_PORT,
+        open_ports: args.open_ports,
+        programs: args.programs.clone(),
+        timeout: args.timeout,
+        https: Https { install: plan.installs_caddy, ..Https::default() },
+        ..Setup::default()
+    };
+    session.local.record.is_recovering |=
+        plan.survivors.is_empty() || plan.steps.contains(&Step::ApplyRecord);
+    if plan.survivors.is_empty() {
+        return rebuild(session, setup, args, operator).await;
+    }
+
+    match &plan.new_ca {
+        Some(new_ca) => replace_ca::install(session, new_ca).await?,
+        None => save_logins(session, plan)?,
+    }
+    // Only the grants in the confirmed plan are made.
+    let grants = plan.steps.iter().filter_map(|step| match step {
+        Step::Grant { host, service, .. } => Some((host.clone(), service.clone())),
+        _ => None,
+    });
+    session.local.record.pending_grants = grants.collect();
+    for step in &plan.steps {
+        prepare_hosts(session, plan, step, &mut setup)?;
+    }
+    session.local.save()?;
+    repair_cluster(session, plan, args, operator).await?;
+    let lost = lost_hosts::keep_out(session, &args.lost, args.timeout, operator).await?;
+    if let Some(new_ca) = &plan.new_ca {
+        replace_ca::finish(session, new_ca).await?;
+    }
+    if plan.steps.contains(&Step::ApplyRecord) {
+        finish(session, &setup, operator).await?;
+    }
+
+    // A host compares its disk only once it has joined, so the plan may lack this step.
+    let status = session.client.status(None).await?;
+    if let Some(Step::Choose(host)) = plan::choice(&status, args)? {
+        session.progress(&Step::Choose(host.clone()).to_string());
+        let by = Some(operator.clone().into());
+        let request =
+            v1::ClusterChooseRequest { log: host.is_none(), host: host.map(Into::into), by };
+        session.client.operate(Operation::ClusterChoose(request)).await?;
+    }
+    let hosts = crate::join(plan.hosts().map(|it| &it.name));
+    let mut lines = vec![format!("fleet {} is recovered: {hosts}", session.local.fleet)];
+    lines.extend(lost);
+    lines.extend(super::open_decisions(session).await?);
+    Ok(lines)
+}
+
+async fn rebuild(
+    session: &mut Session,
+    common: Setup,
+    args: &Options,
+    operator: &Operator,
+) -> Result<Vec<String>, Failure> {
+    if session.local.record.rebuild.is_some() {
+        session.members = cluster::members(&session.client).await;
+    }
+    let old_port =
+        session.local.record.hosts.first().and_then(|it| it.agent.rsplit(':').next()?.parse().ok());
+    let setup = Setup {
+        hosts: args.hosts.clone(),
+        rebuild: true,
+        restores_record: true,
+        from: args.from.clone(),
+        agent_port: old_port.unwrap_or(common.agent_port),
+        https: Https { install: true, ..Https::default() },
+        ..common
+    };
+    let mut lines = finish(session, &setup, operator).await?;
+    lines.extend(lost_hosts::keep_out(session, &args.lost, args.timeout, operator).await?);
+    Ok(lines)
+}
+
+async fn finish(
+    session: &mut Session,
+    setup: &Setup,
+    operator: &Operator,
+) -> Result<Vec<String>, Failure> {
+    let summary = setup::run(session, setup, &operator.name).await?;
+    session.local.record.is_recovering = false;
+    session.local.save()?;
+    Ok(summary.details)
+}
+
+/// An invited admin gets a fleet folder here, without the CA's key.
+fn save_logins(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
+    let folder = session.local.ca_folder();
+    if let Some(ca) = plan.ca.as_ref().filter(|_| !folder.join("ca.crt").exists()) {
+        fs::create_dir_all(&folder)
+            .and_then(|()| {
+                atomicfile::replace(&folder.join("ca.crt"), ca.as_bytes(), atomicfile::PUBLIC)
+            })
+            .map_err(failed("write", &folder))?;
+    }
+
+    let mut hosts = session.local.record.hosts.clone();
+    for Surveyed { name, host, .. } in &plan.survivors {
+        if let Some(known) = hosts.iter_mut().find(|it| it.name == *name) {
+            known.ssh = host.ssh.clone();
+        } else if let Ok(settings) = host.facts.files.settings() {
+            let agent = session.agent_address(host, &settings);
+            hosts.push(RecordedHost { name: name.clone(), ssh: host.ssh.clone(), agent });
+        }
+    }
+    session.local.record.formed = true;
+    session.local.save_hosts(hosts, &session.extra_agents)
+}
+
+/// Runs a step that needs no cluster, or passes it on to the final `setup`.
+fn prepare_hosts(
+    session: &mut Session,
+    plan: &Plan,
+    step: &Step,
+    setup: &mut Setup,
+) -> Result<(), Failure> {
+    let host =
+        |name: &HostId| &plan.hosts().find(|it| it.name == *name).expect("a planned host").host;
+    let state_dir = |name| host(name).facts.files.state_dir();
+    match step {
+        Step::RenewOwn => {
+            let local = &session.local;
+            let folder = local.saved_fleet()?.tls.unwrap_or_default();
+            if let Some(key) = certificates::stored_key(Path::new(&folder)) {
+                certificates::invite(local, &local.own_admin(), &key, CERTIFICATE_DAYS)?;
+            }
+        }
+        Step::Detach(name) => {
+            session.run(&host(name).ssh, "stop the agent", &[Request::StopAgent])?;
+        }
+        Step::Certify(name) => certify(session, host(name))?,
+        Step::SetLogAside(name) => {
+            session.run(
+                &host(name).ssh,
+                "set its log aside",
+                &[Request::SetLogAside(state_dir(name))],
+            )?;
+        }
+        Step::Start(name) => {
+            session.progress(&format!("{name}: checking its log, and starting the agent"));
+            let requests = [Request::ResetDamagedLog(state_dir(name)), Request::Activate];
+            if session.run(&host(name).ssh, "start the agent", &requests)?.get("reset").is_some() {
+                session.warn(&format!("{name} had no usable log, and starts without one"));
+            }
+        }
+        Step::StartCaddy(name) => {
+            session.run(
+                &host(name).ssh,
+                "start Caddy",
+                &[Request::ReloadCaddy { starts: true }],
+            )?;
+        }
+        Step::MoveSite { front, .. } => {
+            setup.spare_front = Some(front.clone());
+            setup.https.install = true;
+        }
+        _ => (),
+    }
+    Ok(())
+}
+
+fn certify(session: &Session, host: &Host) -> Result<(), Failure> {
+    session.progress(&format!("{}: replacing its key and certificate", host.name()));
+    let settings =
+        host.facts.files.settings().map_err(|it| host.refusal(&it, "correct that file"))?;
+    let key =
+        NewKey::create(session, host, TLS_DIR, settings.agent.advertise.ip(), CERTIFICATE_DAYS)?;
+    let ca = session.local.authority()?;
+
+    // The CA goes last, because it tells a resumed run that this step is done.
+    let mut requests = key.install().to_vec();
+    if host.is_foreign(Some(ca.certificate().trim())) {
+        requests.push(replace_ca::trust(ca.certificate()));
+    }
+    session.run(&host.ssh, "install the certificate", &requests)?;
+    key.record(&session.local, &host.name())
+}
+
+/// Restores the majority, and removes lost hosts and outdated identities.
+async fn repair_cluster(
+    session: &mut Session,
+    plan: &Plan,
+    args: &Options,
+    operator: &Operator,
+) -> Result<(), Failure> {
+    session.connect().await?;
+    session.progress("waiting for the agents");
+    let hosts = majority::await_agents(session, &plan.survivors, args).await?;
+    session.client = hosts[0].client(session).await;
+
+    // A removal ends a host's grants, so record them first.
+    // Until the majority is restored, no agent may have a log.
+    let log = match Log::read(&session.client).await {
+        Err(_) if plan.steps.contains(&Step::RestoreMajority) => Log::default(),
+        result => result?,
+    };
+    for Surveyed { name, host, .. } in hosts.iter().filter(|it| log.was_reset(it)) {
+        let granted =
+            host.facts.files.service_names().into_iter().filter(|it| log.is_granted(name, it));
+        session.local.record.pending_grants.extend(granted.map(|it| (name.clone(), it)));
+    }
+    session.local.save()?;
+    if plan.steps.contains(&Step::RestoreMajority) {
+        majority::restore(session, &hosts, &log, args, operator).await?;
+    }
+
+    // Agents restart to join a rebuilt cluster.
+    let read = async |client: &_| Log::read(client).await.map_err(|it| it.text);
+    let log = cluster::poll(session, NOT_READY, args.timeout, read).await?;
+    session.local.record.pending_grants.retain(|(host, service)| !log.is_revoked(host, service));
+    let mut removed: Vec<&HostId> =
+        hosts.iter().filter(|it| log.was_reset(it)).map(|it| &it.name).collect();
+    for step in &plan.steps {
+        if let Step::Remove(name) | Step::SetLogAside(name) = step {
+            removed.push(name);
+        }
+    }
+    for name in removed {
+        remove(session, name, args, operator).await?;
+    }
+
+    // `setup` would drop a host that has not joined yet.
+    let members = cluster::poll(session, NOT_READY, args.timeout, async |client| {
+        let members = cluster::members(client).await?;
+        match hosts.iter().find(|host| members.iter().all(|(name, _)| *name != host.name)) {
+            Some(host) => Err(format!("{} has not joined", host.name)),
+            None => Ok(members),
+        }
+    });
+    session.members = Ok(members.await?);
+    Ok(())
+}
+
+async fn remove(
+    session: &Session,
+    name: &HostId,
+    args: &Options,
+    operator: &Operator,
+) -> Result<(), Failure> {
+    let host = name.to_string();
+    let advice = ("a host cannot be removed", "make sure that it is powered off");
+    let found = cluster::poll(session, advice, args.timeout, async |client| {
+        let cluster = cluster::show(client).await?;
+        let member = cluster.hosts.iter().find(|it| it.host == host);
+        if member.is_some_and(|it| it.quiet_ms.is_some()) && !cluster.silent.contains(&host) {
+            return Err(format!("{host} has recently reported to the leader"));
+        }
+        Ok((member.is_some(), cluster.fleet_level))
+    });
+    let (is_member, level) = found.await?;
+    if !is_member {
+        return Ok(());
+    }
+
+    session.progress(&format!("{host}: removing it from the cluster"));
+    // One call removes and marks it, so that an interrupted run cannot lose the mark.
+    if args.lost.contains(name) && level >= since::LOST_HOSTS {
+        return lost_hosts::mark(session, name, false, operator).await;
+    }
+    let request = v1::RemoveHostRequest { host, by: Some(operator.clone().into()) };
+    session.client.operate(Operation::RemoveHost(request)).await?;
+    Ok(())
+}

@@ -1,0 +1,262 @@
+//! `setup`: turns hosts with SSH and systemd into a fleet, adds them to one, or puts Caddy in front
+//! of a service.
+//!
+//! Before changing any host, it inspects all hosts, tests the plan, and runs the programs there.
+
+mod install;
+mod rebuild;
+
+use api::{Exit, Failure};
+
+use crate::{
+    Session,
+    apply::programs::Programs,
+    change::{Change, Inputs},
+    check::{self, readiness},
+    collect_all,
+    edit::{
+        fleet_file::{FleetFile, policy},
+        from_file,
+        site_request::SiteRequest,
+    },
+    import::store::Transaction,
+    inspect::{Inspection, facts::Host},
+    options::Setup,
+    plan::summary::{self, Summary},
+    record::{self, FleetRecord},
+    unchanged,
+};
+
+/// Refuses options that contradict each other.
+pub fn check_options(args: &Setup) -> Result<(), Failure> {
+    if !args.addresses.is_empty() && args.addresses.len() != args.hosts.len() {
+        return usage(
+            "--address needs one address for each host",
+            "list them in the order of the hosts",
+        );
+    }
+    if args.rebuild && args.hosts.len() != 1 {
+        return usage(
+            "--rebuild takes one host",
+            "add the others afterwards: `deployinator setup HOST...`",
+        );
+    }
+    if let Some(name) =
+        args.https.fronts.iter().find(|name| args.https.dropped_fronts.contains(name))
+    {
+        return usage(&format!("both --front and --no-front name {name}"), "omit one of the two");
+    }
+    if args.port.is_some() && args.service.len() > 1 {
+        return usage(
+            "--port is for one service",
+            "set the ports in deployinator.toml, or run setup once for each service",
+        );
+    }
+    Ok(())
+}
+
+/// `operator` is the name that the fleet's log gets.
+pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<Summary, Failure> {
+    let is_new = session.local.record.hosts.is_empty();
+    let file = args.file.as_deref().map(FleetFile::read).transpose()?;
+    let args = &mut args.clone();
+    if let Some(file) = &file {
+        args.hosts = from_file::further_hosts(session, file)?;
+    } else if (is_new || args.rebuild) && args.service.is_empty() {
+        args.service = args.project.keys().cloned().collect();
+    }
+    session.is_confirmed.set(session.is_confirmed.get() || args.yes || file.is_some());
+
+    if is_new && args.hosts.is_empty() {
+        return usage(
+            "a new fleet needs hosts",
+            "name them: `deployinator setup root@h1 root@h2 --service web`",
+        );
+    }
+    let needs_service = is_new || (args.rebuild && !args.restores_record);
+    if needs_service && args.service.is_empty() && file.iter().all(|it| it.services.is_empty()) {
+        return usage(
+            "a new fleet needs a service",
+            "run this in a project with a valid deployinator.toml, or add `--service web`",
+        );
+    }
+    if is_new && args.rebuild {
+        let text = format!("this machine has no fleet {} to rebuild", session.local.fleet);
+        return usage(
+            &text,
+            "select it with `--fleet NAME`; or omit --rebuild, to create it with a new CA",
+        );
+    }
+    if session.local.record.rebuild.is_some() && !args.rebuild {
+        let record = &mut session.local.record;
+        let new = record.rebuild.as_ref().and_then(|rebuild| rebuild.host.as_ref());
+        if record.hosts.iter().all(|host| Some(&host.ssh) == new) {
+            return usage(
+                "the rebuild of this fleet is unfinished",
+                "repeat the command that had `--rebuild` or `--lost`",
+            );
+        }
+        // The old hosts are still recorded, so the rebuild has started no agent.
+        record.rebuild = None;
+        record.formed = true;
+    }
+    let kind = if is_new { "new" } else { "existing" };
+    session.progress(&format!("checking the hosts for the {kind} fleet {}", session.local.fleet));
+    let backup =
+        if args.rebuild { rebuild::begin(session, args).await.map_err(unchanged)? } else { None };
+    let mut change = prepare(session, args, file).await.map_err(unchanged)?;
+    let kept = std::mem::take(&mut change.inputs.findings.kept);
+    if args.ssh.dry_run {
+        let mut summary = summary::dry_run(&session.local, args, &change.plan);
+        summary.details.extend(kept);
+        return Ok(summary);
+    }
+
+    let mut sites = install::run(session, &mut change, backup.as_ref(), operator).await?;
+    let Change { inputs, plan, .. } = change;
+    sites.extend(kept);
+    readiness::check(session, args, &plan, &inputs.findings).await?;
+    sites.extend(inputs.findings.closed_ports);
+    let mut summary = summary::ready(&session.local, &plan, sites, args.service.first());
+    if !plan.is_deployed && args.service.iter().any(|name| args.project.contains_key(name)) {
+        "deploy this project, or its image: `deployinator push . --wait`"
+            .clone_into(&mut summary.next);
+    }
+    if args.rebuild {
+        rebuild::finish(session, args, &mut summary).await?;
+    }
+    Ok(summary)
+}
+
+fn usage<T>(text: &str, next: &str) -> Result<T, Failure> {
+    Err(Failure::new(Exit::Usage, text, Some(next)))
+}
+
+/// Also completes `args` with the hosts and services that follow from the file or the record.
+async fn prepare(
+    session: &Session,
+    args: &mut Setup,
+    file: Option<FleetFile>,
+) -> Result<Change, Failure> {
+    let mut hosts = inspect_all(session, args)?;
+    for host in hosts.iter_mut().filter(|host| host.is_new()) {
+        let stated = file.as_ref().and_then(|file| file.hosts.get(&host.name())?.address);
+        host.requested_address = host.requested_address.or(stated);
+    }
+    let bare = check::without_programs(&hosts);
+    let programs = Programs::load(session, args.programs.as_deref(), &bare).await?;
+    let ca = session.local.ca_certificate()?;
+    if ca.is_some() && hosts.iter().any(Host::is_new) {
+        // A dry run must also report a CA that cannot issue certificates.
+        session.local.authority()?;
+    }
+    let status = session.status().await?;
+
+    let mut transaction = load_record(session, args, &hosts)?;
+    if !args.rebuild {
+        transaction.observe(|record| policy::observe(session, &status, record));
+    }
+    if let Some(serial) = file.as_ref().and_then(|file| file.serial.as_ref()) {
+        transaction.continue_from(*serial.get_ref());
+    }
+    transaction.readmit(hosts.iter().filter(|it| it.is_set_up(ca.as_deref())));
+
+    let stored = &transaction.record;
+    let request = SiteRequest::from_flags(args, stored)?;
+    if let Some(request) = &request {
+        request.check_owner(session, args, &status, stored)?;
+    }
+    let sites = site_requests(session, args, request, file.as_ref(), &hosts, stored).await?;
+    let inputs = Inputs::new(session, args.clone(), transaction)?;
+    Inputs { programs, file, sites, status, ..inputs }.into_change(session).await
+}
+
+/// Inspects the named hosts, and those of earlier runs unless they have left the cluster.
+fn inspect_all(session: &Session, args: &Setup) -> Result<Vec<Host>, Failure> {
+    let named = args.hosts.iter().enumerate();
+    let named = named.map(|(index, ssh)| session.inspect(ssh, args.addresses.get(index).copied()));
+    if args.rebuild {
+        return collect_all(named);
+    }
+    let hosts = Inspection::complete(session, collect_all(named)?)?.require_all()?;
+
+    // The user may have stopped the agent on purpose, so do not start it implicitly.
+    let mut others = hosts.iter().filter(|host| !args.hosts.contains(&host.ssh));
+    if let Some(host) = others.find(|it| !it.facts.is_running && session.is_member(&it.name())) {
+        let next = "start it, or name this host too and setup will start it";
+        return Err(host.refusal("its agent is stopped", next));
+    }
+    Ok(hosts)
+}
+
+fn load_record(session: &Session, args: &Setup, hosts: &[Host]) -> Result<Transaction, Failure> {
+    Transaction::load(session, hosts, |record| {
+        record.retain_hosts(|name| {
+            !args.rebuild && hosts.iter().any(|it| !it.is_new() && it.name() == *name)
+        });
+        if args.rebuild && !args.restores_record {
+            let services = record.services.iter().filter(|(_, it)| !it.is_removed());
+            let names = crate::join(services.map(|(name, _)| name));
+            if !names.is_empty() {
+                session.warn(&format!(
+                    "--rebuild uses your options, and not the recorded settings of {names}, except for directives. To get all back, use `deployinator recover` instead, or apply your export afterwards"
+                ));
+            }
+            record.files.0.clear();
+            record.services.values_mut().for_each(record::ServiceRecord::remove);
+        }
+    })
+}
+
+async fn site_requests(
+    session: &Session,
+    args: &mut Setup,
+    from_flags: Option<SiteRequest>,
+    file: Option<&FleetFile>,
+    hosts: &[Host],
+    stored: &FleetRecord,
+) -> Result<Vec<SiteRequest>, Failure> {
+    let mut sites = Vec::from_iter(from_flags);
+    if let Some(file) = file {
+        from_file::check_hosts(file, hosts, stored)?;
+        sites = from_file::site_requests(file, stored)?;
+        // These count as named, so they get their grants, and are checked for readiness.
+        let runs_services = |host: &&Host| !file.services_of(&host.name()).is_empty();
+        args.hosts.extend(hosts.iter().filter(runs_services).map(|host| host.ssh.clone()));
+    }
+    if args.restores_record {
+        args.service = stored
+            .services
+            .iter()
+            .filter(|(_, it)| !it.is_removed())
+            .map(|(name, _)| name.clone())
+            .collect();
+        for name in args.service.iter().filter(|name| stored.site(name).is_some()) {
+            let mut request = SiteRequest::new(name.clone());
+            request.options.fronts = hosts.iter().map(Host::name).collect();
+            sites.push(request);
+        }
+    }
+    for (name, service) in stored.services.iter().filter(|(_, it)| !it.hosts.is_empty()) {
+        let Some(site) = service.active_site() else { continue };
+        let bare = hosts.iter().filter(|it| it.facts.caddy.site(name).is_none()).map(Host::name);
+        let mut request = SiteRequest::new(name.clone());
+        let fronts = &mut request.options.fronts;
+        fronts.extend(bare.filter(|it| site.fronts.contains(it)));
+        fronts.extend(args.spare_front.clone().filter(|_| site.fronts.is_empty()));
+        if !fronts.is_empty() && sites.iter().all(|it| it.service != *name) {
+            sites.push(request);
+        }
+    }
+
+    for request in &mut sites {
+        let added = match file {
+            Some(file) => file.services[&request.service].hosts.clone(),
+            None => {
+                hosts.iter().filter(|it| args.hosts.contains(&it.ssh)).map(Host::name).collect()
+            }
+        };
+        request.prepare(session, args, hosts, stored, &added).await?;
+    }
+    Ok(sites)
+}

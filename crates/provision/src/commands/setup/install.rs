@@ -1,0 +1,256 @@
+//! The steps that `setup` adds to a change: it starts the agents, and sets up the cluster.
+
+use std::time::Duration;
+
+use api::{
+    Failure, Operation,
+    v1::{AfterCanary, GrantSecretsRequest, Policy, ServiceStatus, SetPolicyRequest},
+};
+use model::{
+    ServiceName,
+    fleet::{Operator, since},
+};
+
+use super::rebuild::Backup;
+use crate::{
+    Session,
+    change::Change,
+    edit::fleet_file::policy,
+    incomplete,
+    plan::HostPlan,
+    session::{cluster, limits, lost_hosts},
+};
+
+/// Returns the summary's lines about the sites.
+pub(super) async fn run(
+    session: &mut Session,
+    change: &mut Change,
+    backup: Option<&Backup>,
+    operator: &str,
+) -> Result<Vec<String>, Failure> {
+    let operator = Operator::new(operator.to_owned(), "setup");
+    change.begin(session).await?;
+    let features = change.write(session, true).map_err(incomplete)?;
+
+    let args = &change.inputs.args;
+    let hosts = &change.plan.hosts;
+    session.connect().await?;
+    if session.members.is_ok() {
+        let named = hosts.iter().filter(|it| args.hosts.contains(&it.host.ssh));
+        let named: Vec<_> = named.map(|it| it.host.name()).collect();
+        lost_hosts::take_back(session, &named, args.timeout, &operator)
+            .await
+            .map_err(incomplete)?;
+    }
+    let settings: Vec<_> = hosts.iter().map(|host| &host.settings).collect();
+    cluster::wait(session, &settings, args.timeout).await?;
+    session.local.record.formed = true;
+    session.local.save().map_err(incomplete)?;
+
+    if let Some(backup) = backup {
+        backup.restore(session, args.timeout, &operator).await.map_err(incomplete)?;
+        cluster::wait(session, &settings, args.timeout).await?;
+    }
+    if args.restores_record
+        || (session.members.is_err() && change.inputs.transaction.has_gone_back())
+    {
+        session.restore_bans(&change.plan.record).await.map_err(incomplete)?;
+    }
+    grant_secrets(session, hosts, &operator).await?;
+    let pending = &mut session.local.record.pending_grants;
+    pending.retain(|(name, _)| hosts.iter().all(|it| it.host.name() != *name));
+    session.local.save().map_err(incomplete)?;
+    set_policies(session, args.timeout, &operator).await?;
+    set_stated_policies(session, change, backup, &operator).await.map_err(incomplete)?;
+
+    let status = session.client.clone().verbatim().status(None).await.map_err(incomplete)?;
+    policy::observe(session, &status, &mut change.plan.record);
+    change.commit(session)?;
+    session.remember_limits().await;
+    let serial = change.inputs.transaction.record.serial;
+    if let Some(file) = &change.inputs.file
+        && let Err(error) = file.update_serial(serial)
+    {
+        let path = file.path.display();
+        session.warn(&format!("write serial = {serial} into {path} yourself: {error}"));
+    }
+
+    let mut sites = change.verify(session).await?;
+    sites.extend(features);
+    Ok(sites)
+}
+
+/// Grants these hosts the secrets of the services that `pending_grants` lists for them.
+async fn grant_secrets(
+    session: &Session,
+    plans: &[HostPlan],
+    operator: &Operator,
+) -> Result<(), Failure> {
+    let pending = &session.local.record.pending_grants;
+    let client = &session.client;
+    if client.status(None).await?.fleet_level < since::SECRETS {
+        return Ok(());
+    }
+    let services = client.secrets(None).await?.services;
+    for service in &services {
+        let Ok(name) = service.service.parse::<ServiceName>() else { continue };
+        let own = plans.iter().filter(|plan| pending.contains(&(plan.host.name(), name.clone())));
+        let mut hosts: Vec<String> = own.map(|plan| plan.host.name().to_string()).collect();
+        hosts.retain(|host| service.hosts.iter().any(|it| it.host == *host && !it.granted));
+        if hosts.is_empty() {
+            continue;
+        }
+        if service.in_use {
+            session.progress(&format!("{}: granting the secrets of {name}", hosts.join(", ")));
+            let by = Some(operator.clone().into());
+            let request =
+                GrantSecretsRequest { service: name.to_string(), by, hosts, ..Default::default() };
+            client.operate(Operation::GrantSecrets(request)).await?;
+        } else if services.iter().any(|other| !other.secrets.is_empty()) {
+            session.warn(&format!(
+                "{name} has no secrets, unlike other services. If it needs some: `deployinator secrets import FILE --service {name}`"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Changes only keys that have their default. Returns those, as a policy file has them.
+fn add_policy_keys(policy: &mut Policy, gets_probation: bool) -> Vec<&'static str> {
+    let mut added = Vec::new();
+    if policy.after_canary() != AfterCanary::Together {
+        policy.set_after_canary(AfterCanary::Together);
+        added.push(r#"after_canary = "together""#);
+    }
+    if policy.rollback_parallel() <= 1 {
+        policy.rollback_parallel = Some(100);
+        added.push("rollback_parallel = 100");
+    }
+    if gets_probation && policy.probation_ms == 0 {
+        policy.probation_ms = 5 * 60 * 1000;
+        added.push(r#"probation = "5m""#);
+    }
+    added
+}
+
+/// Adds fast rollouts and a probation to the policies of the recorded services.
+async fn set_policies(
+    session: &mut Session,
+    timeout: Duration,
+    operator: &Operator,
+) -> Result<(), Failure> {
+    while let Some(service) = session.local.record.pending_policies.pop() {
+        // A new cluster raises its level just after it has formed.
+        let timeout_message =
+            ("the fleet is not at level 5", "upgrade all agents; then run the same command again");
+        let status = cluster::poll(session, timeout_message, timeout, async |client| {
+            let status = client
+                .clone()
+                .verbatim()
+                .status(None)
+                .await
+                .map_err(|error| Failure::from(error).text)?;
+            if status.fleet_level >= since::FIRST_POLICIES {
+                Ok(status)
+            } else {
+                Err(format!("it is at level {}", status.fleet_level))
+            }
+        })
+        .await?;
+
+        let probations = &mut session.local.record.pending_probations;
+        let mut gets_probation = probations.contains(&service);
+        probations.retain(|name| *name != service);
+        if gets_probation && status.fleet_level < since::PROBATION {
+            gets_probation = false;
+            session.warn(&format!(
+                "{service} gets no probation below fleet level 6. After `deployinator hosts upgrade`, add probation = \"5m\" to its policy"
+            ));
+        }
+
+        if let Some(mut policy) =
+            status.service(service.as_str()).map(ServiceStatus::effective_policy)
+            && let added = add_policy_keys(&mut policy, gets_probation)
+            && !added.is_empty()
+        {
+            session.progress(&format!("{service}: adding {} to its policy", added.join(", ")));
+            let by = Some(operator.clone().into());
+            let request = SetPolicyRequest {
+                service: service.to_string(),
+                by,
+                policy: Some(policy),
+                expected: status.expected_policy(service.as_str()),
+            };
+            session.client.operate(Operation::SetPolicy(request)).await?;
+        }
+        session.local.save()?;
+    }
+    Ok(())
+}
+
+/// Applies the policies of a fleet file, or in a recovery those that are newer than its backup.
+async fn set_stated_policies(
+    session: &Session,
+    Change { inputs, plan, .. }: &Change,
+    backup: Option<&Backup>,
+    operator: &Operator,
+) -> Result<(), Failure> {
+    let args = &inputs.args;
+    if inputs.file.is_none() && !args.restores_record {
+        return Ok(());
+    }
+    for (name, _) in plan.record.services.iter().filter(|(_, it)| !it.hosts.is_empty()) {
+        let read = || {
+            cluster::poll(
+                session,
+                ("a policy cannot be read", "see `deployinator status`"),
+                args.timeout,
+                async |client| {
+                    let status = client
+                        .clone()
+                        .verbatim()
+                        .status(Some(name))
+                        .await
+                        .map_err(|error| error.to_string())?;
+                    // A new cluster raises its level just after it has formed.
+                    let found = status.service(name.as_str()).filter(|_| status.fleet_level > 1);
+                    let policy = found.ok_or(format!("{name} is not ready"))?.effective_policy();
+                    Ok((
+                        session.frontend.policy_text(&policy),
+                        status.expected_policy(name.as_str()),
+                    ))
+                },
+            )
+        };
+        let (current, expected) = read().await?;
+        let wanted = match &inputs.file {
+            Some(file) => file.policy(name, &current)?,
+            None => limits::last_policy(&session.local.folder, &plan.record, name)?
+                .filter(|seen| backup.is_none_or(|it| it.taken_at_ms < seen.seen_at_ms))
+                .and_then(|seen| config::policy(&seen.text, "").ok()),
+        };
+        let Some(policy) = wanted.map(Policy::from) else { continue };
+        let text = session.frontend.policy_text(&policy);
+        if text == current {
+            continue;
+        }
+
+        session.progress(&format!("{name}: setting its policy"));
+        let request = SetPolicyRequest {
+            service: name.to_string(),
+            by: Some(operator.clone().into()),
+            policy: Some(policy),
+            expected,
+        };
+        session.client.operate(Operation::SetPolicy(request)).await?;
+        if read().await?.0 != text {
+            let cause = format!("the agents do not know all keys of the policy of {name}");
+            return Err(Failure::new(
+                api::Exit::Failed,
+                cause,
+                Some("upgrade them: `deployinator hosts upgrade`"),
+            ));
+        }
+    }
+    Ok(())
+}

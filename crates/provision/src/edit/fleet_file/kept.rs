@@ -1,0 +1,158 @@
+//! Lists what the fleet has and a file leaves out, with the command that removes it.
+
+use toml::{Table, Value};
+
+use super::{
+    FleetFile, policy,
+    settings::{Key, Values, dotted, flatten, parts},
+};
+use crate::{join, record::files};
+
+/// The lists to which a file only adds.
+const LISTS: [&str; 4] = ["hosts", "files", "domains", "fronts"];
+
+impl FleetFile {
+    /// `export` describes the fleet once this file is applied. `admin` is the user.
+    pub(crate) fn kept(&self, export: &str, admin: &str) -> Vec<String> {
+        let stated = entries(&self.text);
+        let has_table = |table: &[String]| {
+            stated.range(table.to_vec()..).next().is_some_and(|(key, _)| key.starts_with(table))
+        };
+        let values: Vec<_> = stated.iter().map(|(key, value)| (on_hosts(key), value)).collect();
+
+        let mut lines = Vec::new();
+        for (key, value) in entries(export) {
+            let Some(length) = (1..=key.len()).find(|length| !has_table(&key[..*length])) else {
+                continue;
+            };
+            let setting = on_hosts(&key);
+            if values.contains(&(setting.clone(), &value))
+                || is_default(&parts(&setting), &value, admin)
+            {
+                continue;
+            }
+            lines.extend(self.removal(&key, length).filter(|line| !lines.contains(line)));
+        }
+        lines
+    }
+
+    /// The file lacks the first `length` parts of the key.
+    fn removal(&self, key: &Key, length: usize) -> Option<String> {
+        let setting = on_hosts(key);
+        let (subject, command) = match (&parts(key)[..], length) {
+            (["service", name, ..], ..=2) => (format!("service {name}"), format!("remove {name}")),
+            (["host", name, ..], 2) => (format!("host {name}"), format!("hosts uninstall {name}")),
+            (["service", name, "site", ..], 3) => {
+                (format!("the site of {name}"), format!("setup --service {name} --no-domain"))
+            }
+            (["service", name, "hosts", host], 4) => {
+                (format!("{name} on {host}"), format!("remove {name} --host {host}"))
+            }
+            (["service", name, "site", "fronts", host], 5) => {
+                (format!("front host {host}"), format!("setup --service {name} --no-front {host}"))
+            }
+            (["service", name, "site", "domains", domain], 5) => {
+                let site =
+                    self.services.get(&name.parse::<model::ServiceName>().ok()?)?.site.as_ref()?;
+                let domains = join(&site.domains).replace(' ', "");
+                (format!("domain {domain}"), format!("setup --service {name} --domain {domains}"))
+            }
+            (
+                [
+                    "service",
+                    name,
+                    "site",
+                    option @ ("directives" | "hold" | "redirect" | "trusted_proxy"),
+                ],
+                _,
+            ) => (
+                dotted(key),
+                format!("setup --service {name} --disable {}", option.replace('_', "-")),
+            ),
+            (["service", name, "policy", ..], _) => {
+                let is_named = policy::NAMED.contains(&key[3].as_str());
+                let subject = dotted(if is_named { &key[..length.max(5)] } else { key });
+                (subject, format!("policy set FILE --service {name}"))
+            }
+            // A file need not say where things run.
+            (
+                ["serial"]
+                | ["host", _, "ssh" | "address" | "agent_port"]
+                | [.., "hosts" | "fronts", _],
+                _,
+            ) => return None,
+            _ => match parts(&setting)[..] {
+                ["files", file] => {
+                    (format!("file {file}"), format!("hosts configure {file} --remove"))
+                }
+                ["people", name, ..] if length < key.len() => {
+                    (format!("person {name}"), format!("people remove {name} --reason WHY"))
+                }
+                _ if setting != *key => {
+                    (dotted(key), format!("setup --unset '{}'", dotted(&setting)))
+                }
+                _ => return Some(format!("{}: state another value", dotted(key))),
+            },
+        };
+        Some(format!("{subject}: `deployinator {command}`"))
+    }
+}
+
+/// The values of a fleet file, with a key for each gate, alarm, and item of the [`LISTS`].
+fn entries(text: &str) -> Values {
+    let mut entries = Values::new();
+    for (key, value) in flatten(&files::parse(text).unwrap_or_default(), &[]) {
+        let is_list =
+            key.last().is_some_and(|it| LISTS.iter().chain(&policy::NAMED).any(|list| it == list));
+        let Some(items) =
+            value.as_array().filter(|_| is_list && !key.iter().any(|it| it == "settings"))
+        else {
+            entries.insert(key, value);
+            continue;
+        };
+        for item in items {
+            let name = item.get("name").unwrap_or(item).as_str().unwrap_or_default();
+            let name = match parts(&key)[..] {
+                [.., "domains"] => name.trim_end_matches('.').to_lowercase(),
+                _ => name.rsplit('/').next().unwrap_or(name).to_owned(),
+            };
+            let value = if item.is_table() { item.clone() } else { true.into() };
+            entries.extend(flatten(&Table::from_iter([(name, value)]), &key));
+        }
+    }
+    entries
+}
+
+/// A setting or attachment can stand in the table of the fleet, of a service, or of a host.
+fn on_hosts(key: &Key) -> Key {
+    match parts(key)[..] {
+        ["settings", ..] => key[1..].to_vec(),
+        ["host", _, "settings", ..] => key[3..].to_vec(),
+        ["service", _, "settings", ..] => [&key[..2], &key[3..]].concat(),
+        ["host" | "service", _, "files", _] => key[2..].to_vec(),
+        _ => key.clone(),
+    }
+}
+
+/// Whether `setup` chooses this value if a file has none.
+fn is_default(key: &[&str], value: &Value, admin: &str) -> bool {
+    match (key, value.to_string().trim_matches('"')) {
+        (["people", name, "role"], "admin") => *name == admin,
+        (["service", name, "user"], user) => *name == user,
+        (["store", "kind"], "directory")
+        | (["access", "unlisted"], "none")
+        | (["service", _, "sources"], r#"["upload"]"#)
+        | (["service", _, "port" | "beside"] | [.., "balancer", "port"], _)
+        | ([.., "site", "compress" | "access_log"], "true")
+        | ([.., "site", "hold"], "3s")
+        | ([.., "gate", _, "at"], "start")
+        | ([.., "gate", _, "zone"], "UTC")
+        | ([.., "gate", _, "every_weeks"], "1")
+        | ([.., "alarm", _, "lasting"], "1m")
+        | ([.., "alarm", _, "then"], "halt")
+        | ([.., "policy", "after_canary"], _)
+        | ([.., "policy", "probation"], "0s" | "5m")
+        | ([.., "policy", "rollback_parallel"], "1" | "100") => true,
+        _ => false,
+    }
+}

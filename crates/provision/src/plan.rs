@@ -1,0 +1,482 @@
+//! Edits the record as the options ask, and derives what to change on each host, without I/O.
+//!
+//! A new host lists the whole fleet, and its `bootstrap_expect` is the size of that list. It
+//! therefore cannot form a second cluster: it would need every existing host, and those direct it
+//! to the existing cluster.
+
+mod addresses;
+mod checks;
+mod data;
+mod fronts;
+pub(crate) mod https;
+mod openings;
+pub(crate) mod pace;
+mod ports;
+mod services;
+mod sites;
+pub(crate) mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
+
+use api::{Exit, Failure, v1::StatusResponse};
+use config::Settings;
+use model::{HostId, ServiceName};
+
+pub(crate) use self::addresses::Route;
+use self::https::Front;
+use crate::{
+    apply::{
+        edits::{self, Edit},
+        programs::{self, Programs},
+    },
+    collect_all,
+    edit::{
+        fleet_file::{FleetFile, settings},
+        site_request::SiteRequest,
+    },
+    inspect::{facts::Host, firewall::Opening},
+    join,
+    local::Record,
+    options::Setup,
+    record::{
+        FleetRecord,
+        files::{self, CONFIG_DIR, ConfigFiles, FLEET_FILE, HOST_FILE, INVENTORY_FILE},
+        is_withheld,
+    },
+};
+
+/// Names and agent addresses.
+pub(crate) type Inventory = [(HostId, SocketAddr)];
+
+/// How a running agent picks up its changed files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refresh {
+    Reload,
+    Restart,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    pub(crate) record: FleetRecord,
+    pub(crate) hosts: Vec<HostPlan>,
+    pub(crate) fronts: Vec<Front>,
+    /// Every service already has a release.
+    pub(crate) is_deployed: bool,
+    pub(crate) fleet_level: u32,
+    /// The services that get the policy for fast rollouts.
+    pub(crate) fast: BTreeSet<ServiceName>,
+    /// Those of `fast` that also get a probation.
+    pub(crate) probation: BTreeSet<ServiceName>,
+    /// The services whose site has lost its last front host.
+    pub(crate) without_front: BTreeSet<ServiceName>,
+    /// Warnings about choices that the user may not expect, and that are hard to change later.
+    pub(crate) warnings_to_confirm: Vec<String>,
+    /// The summary's lines about new hosts that stand by.
+    pub(crate) standby_notes: Vec<String>,
+}
+
+/// The results of testing an earlier plan on the hosts.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// The sites that get no blue-green updates (`beside`), because a front host cannot reach
+    /// their second port.
+    pub(crate) without_beside: BTreeSet<ServiceName>,
+    /// The warnings about closed ports. The summary repeats them.
+    pub(crate) closed_ports: Vec<String>,
+    /// The programs for new hosts are older than 0.5.0.
+    pub(crate) has_old_programs: bool,
+    /// The hosts of a new fleet cannot reach each other by IPv4.
+    pub(crate) needs_ipv6: bool,
+    pub(crate) routes: BTreeMap<HostId, Route>,
+    /// The hosts whose package sources have no runc.
+    pub(crate) without_runc: BTreeSet<HostId>,
+    /// One sentence for each file that a host's configuration names, and that the host lacks.
+    pub(crate) missing_files: Vec<String>,
+    pub(crate) has_opened_ports: bool,
+    /// The summary's lines about what the fleet has, and the fleet file lacks.
+    pub(crate) kept: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct HostPlan {
+    pub(crate) host: Host,
+    /// The host's configuration after the changes.
+    pub(crate) after: ConfigFiles,
+    pub(crate) settings: Settings,
+    pub(crate) system_files: Vec<(&'static str, &'static str)>,
+    pub(crate) accounts: BTreeSet<String>,
+    pub(crate) installs_runc: bool,
+    /// The rules that its firewall lacks.
+    pub(crate) openings: Vec<Opening>,
+    /// The needed ports that a rule of its firewall denies.
+    pub(crate) forbidden_ports: BTreeSet<u16>,
+    /// A service that this run adds gets an account that `setup` has not created.
+    pub(crate) borrows_account: bool,
+    /// The files of `after` that differ, in the order in which they are written.
+    pub(crate) files: Vec<(String, String)>,
+    pub(crate) removed: Vec<String>,
+    /// The host from which the shared files are copied.
+    pub(crate) copied_from: Option<HostId>,
+    pub(crate) refresh: Option<Refresh>,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl HostPlan {
+    pub(crate) fn edit(&self) -> Edit {
+        Edit {
+            host: self.host.clone(),
+            after: self.after.clone(),
+            settings: self.settings.clone(),
+            needs_restart: self.refresh == Some(Refresh::Restart),
+        }
+    }
+}
+
+pub(crate) struct Planner<'a> {
+    pub(crate) args: &'a Setup,
+    pub(crate) fleet: &'a HostId,
+    pub(crate) record: &'a Record,
+    /// The certificate of the fleet's CA, if there is one yet.
+    pub(crate) ca: Option<&'a str>,
+    /// The hosts of the cluster, if it answers.
+    pub(crate) members: Option<&'a Inventory>,
+    pub(crate) programs: &'a Programs,
+    /// Oldest first.
+    pub(crate) hosts: &'a [Host],
+    /// The record before this run's edits.
+    pub(crate) stored: &'a FleetRecord,
+    pub(crate) file: Option<&'a FleetFile>,
+    pub(crate) sites: &'a [SiteRequest],
+    /// Empty if the cluster does not answer.
+    pub(crate) status: &'a StatusResponse,
+    pub(crate) findings: &'a Findings,
+}
+
+/// The part of a host's plan that the record does not have.
+struct Draft<'a> {
+    host: &'a Host,
+    address: SocketAddr,
+    inventory: Option<String>,
+    copied_from: Option<HostId>,
+    warnings: Vec<String>,
+}
+
+impl Draft<'_> {
+    fn files(&self, record: &FleetRecord) -> ConfigFiles {
+        let mut files = record.derive(&self.host.name());
+        files.0.extend(self.inventory.clone().map(|text| (INVENTORY_FILE.to_owned(), text)));
+        files
+    }
+}
+
+impl Planner<'_> {
+    pub(crate) fn plan(&self) -> Result<Plan, Failure> {
+        let mut inventory = collect_all(self.hosts.iter().map(|host| {
+            checks::platform(host, self.programs)?;
+            checks::membership(host, self)?;
+            if let Some(version) = host.facts.version.as_deref().filter(|_| host.is_new()) {
+                programs::check_level(host, version, self.status.fleet_level)?;
+            }
+            Ok((host.name(), self.address(host)?))
+        }))?;
+        // Hosts that were added by hand stay listed.
+        for member in self.members.unwrap_or_default() {
+            if inventory.iter().all(|(name, _)| *name != member.0) {
+                inventory.push(member.clone());
+            }
+        }
+        addresses::check_inventory(&inventory)?;
+
+        let hosts = self.hosts.iter().zip(&inventory);
+        let edited =
+            collect_all(hosts.map(|(host, (_, address))| self.draft(host, *address, &inventory)))?;
+        let (mut drafts, files): (Vec<_>, Vec<_>) = edited.into_iter().unzip();
+        let mut record = self.stored.clone();
+        record.set_hosts(self.hosts.iter().zip(files).map(|(host, files)| host.with_files(files)));
+        record.disables_jobs =
+            self.file.and_then(|file| file.jobs).map_or(record.disables_jobs, |jobs| !jobs);
+        self.edit_sites(&mut record)?;
+        self.choose_ports(&mut record, &mut drafts)?;
+
+        let mut hosts = collect_all(
+            drafts.into_iter().map(|draft| self.plan_host(draft, &record, &inventory)),
+        )?;
+        self.check_unset(&hosts)?;
+        let without_front = record.services.iter().filter(|(_, it)| {
+            it.ports.is_some()
+                && !it.hosts.is_empty()
+                && it.site.iter().all(|site| site.fronts.is_empty())
+        });
+        let without_front = without_front.map(|(name, _)| name.clone()).collect();
+        let has_release = |name: &ServiceName| {
+            self.status.service(name.as_str()).is_some_and(|it| it.completed.is_some())
+        };
+        let is_deployed =
+            hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
+        let fronts = self.plan_fronts(&record, &hosts)?;
+        for host in &mut hosts {
+            (host.openings, host.forbidden_ports) = self.openings(host, &inventory, &fronts);
+            host.warnings.extend(self.port_warnings(host, &fronts));
+        }
+        let networks = hosts
+            .iter()
+            .filter_map(|it| self.unused_network(&it.host, it.settings.agent.advertise));
+        let warnings_to_confirm = networks
+            .chain(self.inherited_services_warning(&hosts))
+            .chain(self.empty_folder_warnings(&hosts))
+            .chain(self.sites.iter().flat_map(|it| it.warnings.clone()))
+            .chain(self.site_losses(&fronts))
+            .chain(edits::interruptions(&hosts.iter().map(HostPlan::edit).collect::<Vec<_>>()))
+            .collect();
+        Ok(Plan {
+            record,
+            fronts,
+            without_front,
+            warnings_to_confirm,
+            standby_notes: self.standby_notes(&hosts),
+            fast: self.fast_services(&hosts)?,
+            probation: self.new_services(&hosts),
+            hosts,
+            is_deployed,
+            fleet_level: self.status.fleet_level,
+        })
+    }
+
+    /// Reports a failure at a key of the fleet file, if there is one.
+    fn at_key(&self, key: &[&str], failure: Failure) -> Failure {
+        match self.file {
+            Some(file) => file.refusal(key, &failure.text),
+            None => failure,
+        }
+    }
+
+    /// Refuses an `--unset` that does not remove its key, or that removes a whole service.
+    fn check_unset(&self, plans: &[HostPlan]) -> Result<(), Failure> {
+        for key in &self.args.unset {
+            let has_key = |files: &ConfigFiles| {
+                files.keys().keys().any(|it| format!("{it}.").starts_with(&format!("{key}.")))
+            };
+            for HostPlan { host, after, .. } in plans {
+                if let Some(file) = after.0.keys().find(|file| has_key(&after.only(file))) {
+                    let next = "change a file of your own with `deployinator hosts configure FILE`; the others are needed as they are";
+                    return Err(host.refusal(&format!("{key} is set in {file}"), next));
+                }
+                if !host.facts.files.services().is_subset(&after.services())
+                    || key.ends_with(".user")
+                {
+                    return Err(host.refusal(
+                        &format!("its services need {key}"),
+                        "to remove a service: `deployinator remove SERVICE`",
+                    ));
+                }
+            }
+            if !plans
+                .iter()
+                .any(|plan| has_key(&plan.host.facts.files) || plan.host.facts.is_refresh_due)
+            {
+                return Err(Failure::new(
+                    Exit::Rejected,
+                    format!("no host sets {key}"),
+                    Some("list the settings: `deployinator setup --export`"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Edits a host's files.
+    fn draft<'h>(
+        &self,
+        host: &'h Host,
+        address: SocketAddr,
+        inventory: &Inventory,
+    ) -> Result<(Draft<'h>, ConfigFiles), Failure> {
+        let mut files = if host.is_new() {
+            host.facts.files.clone()
+        } else {
+            self.stored.files_of(&host.name())
+        };
+        files.0.retain(|name, _| !files::is_derived(name));
+        let mut warnings = Vec::new();
+        let mut copied_from = None;
+        if host.is_new() {
+            copied_from = self.add_first_files(host, &mut files, &mut warnings);
+            let wildcard = self.wildcard(host, address);
+            files.0.insert(HOST_FILE.to_owned(), files::host(&host.name(), address, wildcard));
+            if wildcard.is_some() && host.requested_address.is_some() {
+                warnings.push(format!(
+                    "this machine cannot reach {}, so the agent also listens on the host's other addresses. It accepts \
+                     only the fleet's certificates. To undo that, change agent.listen in {CONFIG_DIR}/{HOST_FILE} and use a tunnel",
+                    address.ip()
+                ));
+            }
+        }
+        if host.is_new() || self.file.is_some() || self.args.hosts.contains(&host.ssh) {
+            self.add_services(host, &mut files, &mut warnings)?;
+        }
+        if let Some(file) = self.file {
+            warnings.extend(file.configure(&host.name(), &mut files, self.stored)?);
+        }
+        self.args.unset.iter().for_each(|key| settings::unset(&mut files, key));
+        if let Some((name, _)) = files.0.iter().find(|(_, text)| is_withheld(text)) {
+            let next = "list it in the service's `files`, for `deployinator setup --file FILE`";
+            return Err(host.refusal(
+                &format!("it needs {name}, of which neither a host nor this machine has a copy"),
+                next,
+            ));
+        }
+
+        let mut text = host.facts.files.0.get(INVENTORY_FILE).cloned();
+        if text.as_deref().map_or(host.is_new(), files::is_unedited) {
+            text = Some(files::inventory(inventory, self.bootstrap_expect(host, inventory.len())));
+        }
+        Ok((Draft { host, address, inventory: text, copied_from, warnings }, files))
+    }
+
+    fn plan_host(
+        &self,
+        draft: Draft<'_>,
+        record: &FleetRecord,
+        inventory: &Inventory,
+    ) -> Result<HostPlan, Failure> {
+        let after = draft.files(record);
+        let Draft { host, address, copied_from, warnings, .. } = draft;
+        let before = &host.facts.files;
+        let settings = checks::settings(host, &after, address, inventory.len())?;
+        if self.file.is_some() {
+            self.check_free_ports(host, &after)?;
+        }
+        let accounts = checks::missing_accounts(host, &settings)?;
+        let warnings = [
+            warnings,
+            self.ignored_options(host, &after),
+            checks::warnings(host, &settings, inventory),
+        ]
+        .concat();
+
+        // Until the cluster has formed, a reload cannot remove a host from the agent's list, so
+        // restart the agent instead.
+        let needs_restart = !self.record.formed || before.needs_restart(&after);
+        let removed: Vec<_> =
+            before.0.keys().filter(|name| !after.0.contains_key(*name)).cloned().collect();
+        let mut files: Vec<_> = after
+            .0
+            .clone()
+            .into_iter()
+            .filter(|(name, text)| before.0.get(name) != Some(text))
+            .collect();
+        files.sort_by_key(|(name, _)| name == HOST_FILE);
+        let refresh = if needs_restart { Refresh::Restart } else { Refresh::Reload };
+        let refresh =
+            (host.facts.is_running && !(files.is_empty() && removed.is_empty())).then_some(refresh);
+        let system_files = host.missing_system_files();
+        let accepts_images = matches!(settings.store, config::Store::Directory { .. })
+            && !settings.services.is_empty();
+        let lacks_runc = !host.facts.has_runc && !self.findings.without_runc.contains(&host.name());
+        let installs_runc = self.args.https.install && accepts_images && lacks_runc;
+        let borrows_account = checks::added_services(host, &settings)
+            .any(|(_, it)| checks::borrowed_account(host, it).is_some());
+        let host = host.clone();
+        Ok(HostPlan {
+            host,
+            after,
+            settings,
+            openings: Vec::new(),
+            forbidden_ports: BTreeSet::new(),
+            borrows_account,
+            system_files,
+            accounts,
+            installs_runc,
+            files,
+            removed,
+            copied_from,
+            refresh,
+            warnings,
+        })
+    }
+
+    /// Starts a new host's record. With flags, it is a copy of the oldest host's, which is returned.
+    fn add_first_files(
+        &self,
+        host: &Host,
+        files: &mut ConfigFiles,
+        warnings: &mut Vec<String>,
+    ) -> Option<HostId> {
+        let stored = self.stored;
+        let names = || stored.hosts.iter().map(|host| &host.name);
+        let oldest = names().next();
+        let mut first =
+            oldest.map_or_else(|| stored.files.clone(), |it| stored.files_of(it).shared());
+        if self.file.is_some() {
+            first.0.retain(|file, text| {
+                !files::is_attachment(file)
+                    || names().all(|it| stored.files_of(it).0.get(file) == Some(text))
+            });
+        }
+        if self.args.only || self.file.is_some() {
+            first = first.with_only(&self.named_services(host));
+        }
+        if first.0.is_empty() {
+            first.0.insert(FLEET_FILE.to_owned(), files::fleet(self.fleet, &self.record.admin));
+        }
+        first.0.append(&mut files.0);
+        *files = first;
+
+        let oldest = oldest.filter(|_| self.file.is_none())?;
+        // With `--only`, hosts are meant to differ in their services.
+        let compared = |name| {
+            let all = stored.files_of(name).shared();
+            if self.args.only { all.with_only(&[]) } else { all }
+        };
+        if let Some(other) = names().find(|other| compared(*other) != compared(oldest)) {
+            warnings.push(format!(
+                "it gets the configuration of {oldest}, which differs from that of {other}"
+            ));
+        }
+        Some(oldest.clone())
+    }
+
+    /// Says which services the new hosts get, if the existing ones run different sets.
+    fn inherited_services_warning(&self, plans: &[HostPlan]) -> Option<String> {
+        let (new, existing): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.host.is_new());
+        let services = |plan: &HostPlan| plan.host.facts.files.services();
+        let oldest = existing.first().filter(|_| !self.args.only && self.file.is_none())?;
+        let other = existing.iter().find(|plan| services(plan) != services(oldest))?;
+        let copied = join(new.first()?.settings.services.keys());
+        Some(format!(
+            "{} will get the services of {}, and run {copied}, although {} runs {}. To choose the services, add `--only`, and \
+             `--service NAME` for each",
+            join(new.iter().map(|plan| plan.host.name())),
+            oldest.host.name(),
+            other.host.name(),
+            Some(join(services(other)))
+                .filter(|names| !names.is_empty())
+                .as_deref()
+                .unwrap_or("none")
+        ))
+    }
+
+    /// The host's `bootstrap_expect`. A member keeps its current value while that is a majority of
+    /// `hosts`, because changing it requires an agent restart.
+    fn bootstrap_expect(&self, host: &Host, hosts: usize) -> usize {
+        let is_member = self.members.map_or(self.record.formed, |_| self.is_member(host));
+        let current = configured_expect(&host.facts.files);
+        current
+            .filter(|current| is_member && (hosts / 2 + 1..=hosts).contains(current))
+            .unwrap_or(hosts)
+    }
+
+    fn is_member(&self, host: &Host) -> bool {
+        let name = host.name();
+        self.members.unwrap_or_default().iter().any(|(member, _)| *member == name)
+    }
+}
+
+fn configured_expect(files: &ConfigFiles) -> Option<usize> {
+    files.value(&["cluster", "bootstrap_expect"])?.as_integer()?.try_into().ok()
+}

@@ -1,0 +1,250 @@
+//! The text of the plan and of the result.
+
+use std::collections::BTreeSet;
+
+use model::ServiceName;
+
+use super::{HostPlan, Plan, Refresh, https::Front};
+use crate::{
+    check::firewalls,
+    inspect::caddy::{CADDYFILE, SITES_DIR},
+    join,
+    local::{CERTIFICATE_DAYS, LocalState},
+    options::Setup,
+    record::files::{CONFIG_DIR, is_generated},
+};
+
+/// The result of a run, or its plan.
+#[derive(Debug, Default)]
+pub struct Summary {
+    pub services: Vec<ServiceName>,
+    /// The first line is the headline.
+    pub details: Vec<String>,
+    pub next: String,
+}
+
+impl Summary {
+    fn line(mut self, line: impl Into<String>) -> Self {
+        self.details.push(line.into());
+        self
+    }
+}
+
+pub(crate) fn dry_run(
+    local: &LocalState,
+    args: &Setup,
+    Plan { hosts: plans, fronts, fast, probation, standby_notes, .. }: &Plan,
+) -> Summary {
+    let mut summary = Summary { services: services(plans), ..Summary::default() }
+        .line(format!("plan for fleet {}", local.fleet));
+    if !local.ca_folder().exists() {
+        summary = summary
+            .line("this machine:")
+            .line(format!(
+                "  create a CA, and a certificate for the admin {}, in {}",
+                local.record.admin,
+                local.folder.display()
+            ))
+            .line(format!("  save the fleet as {}", local.fleet));
+    }
+    for plan in plans {
+        let agent = &plan.settings.agent;
+        summary = summary
+            .line(format!("{} ({}, agent at {}):", agent.host, plan.host.ssh, agent.advertise));
+        let caddy =
+            fronts.iter().filter(|front| front.host.name() == agent.host).flat_map(caddy_steps);
+        let rules = firewalls::commands(plan)
+            .into_iter()
+            .filter(|_| firewalls::will_open_ports(args, plan));
+        summary
+            .details
+            .extend(rules.chain(caddy).chain(steps(plan)).map(|step| format!("  {step}")));
+    }
+    summary.details.extend_from_slice(standby_notes);
+    summary.details.extend(fast.iter().map(|name| {
+        let extra = if probation.contains(name) { " and a probation" } else { "" };
+        format!("add fast rollouts{extra} to the policy of {name}")
+    }));
+    summary
+        .details
+        .extend(args.from.iter().map(|file| format!("restore the backup {}", file.display())));
+    summary
+}
+
+fn caddy_steps(front: &Front) -> Vec<String> {
+    let caddy = &front.host.facts.caddy;
+    if front.sites.is_empty() {
+        return vec![
+            if caddy.is_ours() { "uninstall Caddy" } else { "remove the site from Caddy" }
+                .to_owned(),
+        ];
+    }
+    let mut steps: Vec<_> =
+        front.packages().iter().map(|name| format!("install the package {name}")).collect();
+    steps.extend(caddy.needs_drop_in().then(|| "make Caddy restart after a crash".to_owned()));
+    if !caddy.imports_sites() {
+        steps.push(format!("import {SITES_DIR} in {CADDYFILE}"));
+    }
+    let files = front.files(caddy.is_recent());
+    let written = files.iter().filter(|(name, text)| caddy.files.get(*name) != Some(text));
+    steps.extend(written.map(|(name, _)| format!("write {SITES_DIR}/{name}")));
+    let removed = caddy.files.keys().filter(|name| !files.contains_key(*name));
+    steps.extend(removed.map(|name| format!("remove {SITES_DIR}/{name}")));
+    steps.extend(front.needs_reload(&files).then(|| "reload or start Caddy".to_owned()));
+    let hosts = |site: &super::https::FrontSite| join(site.backends.iter().map(|it| &it.host));
+    steps.extend(
+        front.sites.iter().map(|site| format!("serve {} from {}", site.site.urls(), hosts(site))),
+    );
+    steps.extend(front.sites.iter().filter_map(|it| it.site.describe_features()));
+    steps
+}
+
+fn steps(plan: &HostPlan) -> Vec<String> {
+    let mut steps = Vec::new();
+    if plan.host.needs_programs() {
+        steps.push("install the programs in /usr/local/bin".to_owned());
+    }
+    steps.extend(plan.installs_runc.then(|| "install the package runc".to_owned()));
+    steps.extend(plan.accounts.iter().map(|account| format!("create the account {account}")));
+    steps.extend(plan.system_files.iter().map(|(path, _)| format!("write {path}")));
+    if plan.host.is_new() {
+        steps.push(format!("create its key, and install its certificate in {CONFIG_DIR}/tls"));
+    }
+    steps.extend(plan.copied_from.iter().map(|host| format!("use the configuration of {host}")));
+    if plan.host.is_new() {
+        steps.push(format!("run {}", service_names(plan)));
+    }
+    steps.extend(plan.files.iter().map(|(name, _)| format!("write {CONFIG_DIR}/{name}")));
+    steps.extend(plan.removed.iter().map(|name| format!("remove {CONFIG_DIR}/{name}")));
+    let last = match plan.refresh {
+        Some(Refresh::Reload) => "reload the agent",
+        Some(Refresh::Restart) => "restart the agent; services keep running",
+        None if plan.host.facts.is_running => "leave the agent running",
+        None => "enable and start the agent",
+    };
+    steps.push(last.to_owned());
+    steps
+}
+
+fn service_names(plan: &HostPlan) -> String {
+    let names: Vec<&str> = plan.settings.services.keys().map(ServiceName::as_str).collect();
+    if names.is_empty() { "no service".to_owned() } else { names.join(", ") }
+}
+
+pub(crate) fn installing(plan: &HostPlan) -> String {
+    let files: Vec<&str> = plan.files.iter().map(|(name, _)| name.as_str()).collect();
+    let action = match &plan.copied_from {
+        Some(host) => {
+            let copied: Vec<&str> = files.into_iter().filter(|name| !is_generated(name)).collect();
+            format!(
+                "installing, with the configuration of {host} ({}); it gets {}",
+                copied.join(", "),
+                service_names(plan)
+            )
+        }
+        None if plan.host.is_new() => "installing".to_owned(),
+        None if !plan.removed.is_empty() => format!("removing {}", plan.removed.join(", ")),
+        None if files.is_empty() => "keeping its configuration".to_owned(),
+        None => format!("writing {}", files.join(", ")),
+    };
+    format!("{}: {action}", plan.host.name())
+}
+
+pub(crate) fn activating(plan: &HostPlan) -> Option<String> {
+    let action = match plan.refresh {
+        Some(Refresh::Reload) => "reloading the agent",
+        Some(Refresh::Restart) => "restarting the agent; services keep running",
+        None if plan.host.facts.is_running => return None,
+        None => "starting the agent",
+    };
+    Some(format!("{}: {action}", plan.host.name()))
+}
+
+pub(crate) fn ready(
+    local: &LocalState,
+    plan: &Plan,
+    sites: Vec<String>,
+    service: Option<&ServiceName>,
+) -> Summary {
+    let plans = &plan.hosts;
+    let hosts: Vec<&str> = plans.iter().map(|plan| plan.settings.agent.host.as_str()).collect();
+    let services = services(plans);
+    let mut summary =
+        Summary::default().line(format!("fleet {} is ready: {}", local.fleet, hosts.join(", ")));
+    summary.details.extend(sites);
+    summary.details.extend_from_slice(&plan.standby_notes);
+    if plans.iter().any(|plan| plan.host.is_new()) {
+        summary = summary
+            .line(format!("the hosts' certificates are valid for {CERTIFICATE_DAYS} days; to renew them: `deployinator ca renew`"))
+            .line(format!("back up {}, and keep it secret: it has the fleet's CA", local.folder.display()));
+    }
+    if let [only] = hosts[..] {
+        summary = summary.line(format!(
+            "only {only} has the fleet's state. Keep copies of your secrets, and take a backup after each push: \
+             `deployinator cluster backup --to fleet.backup`"
+        ));
+    }
+    for name in &services {
+        let mut configured = plans.iter().filter_map(|plan| plan.settings.services.get(name));
+        if configured
+            .any(|it| it.port().is_some() && it.balancer.is_none() && !it.programs.holds_socket)
+        {
+            let single_host =
+                if plans.len() == 1 { ", and with only one host also beside = PORT" } else { "" };
+            summary = summary
+                .line(format!(
+                    "requests to {name} can fail while a host restarts it. To drop none, choose one:"
+                ))
+                .line(format!(
+                    "  with HTTPS: `deployinator setup --service {name} --domain DOMAIN --install`"
+                ))
+                .line(format!(
+                    "  behind your load balancer: balancer = {{ kind = \"check\", ... }}{single_host}"
+                ))
+                .line("  if the service supports socket activation: socket = \"held\"")
+                .line(format!(
+                    "  apply such a key with `deployinator hosts configure FILE --service {name}`"
+                ));
+        }
+    }
+    let is_moving = |plan: &HostPlan, name: &ServiceName| {
+        let before = plan
+            .host
+            .facts
+            .files
+            .value(&["service", name.as_str(), "port"])
+            .and_then(|it| it.as_integer());
+        let after = plan.settings.services.get(name).and_then(config::Service::port);
+        before.zip(after).is_some_and(|(before, after)| before != i64::from(after))
+    };
+    for name in services.iter().filter(|name| plans.iter().any(|plan| is_moving(plan, name))) {
+        let hosts: Vec<_> =
+            plans.iter().filter_map(|plan| plan.settings.services.get(name)).collect();
+        let never_stops =
+            hosts.iter().any(|it| it.beside.is_some() && !(it.beside_fallback && hosts.len() > 1));
+        summary = summary.line(match never_stops {
+            true => format!(
+                "releases of {name} may now set the new port. Because of `beside`, it keeps alternating between its \
+                 old ports until it is next stopped; visitors notice no difference"
+            ),
+            false => format!("{name} moves to its new port at its next push or restart; until then it serves on the old one"),
+        });
+    }
+    let is_bare = |it: &config::Service| it.port().is_none() && it.programs.command.is_none();
+    let next = match service.or(services.first()).filter(|_| services.len() > 1) {
+        _ if plan.is_deployed => "see the hosts and their releases: `deployinator status`".to_owned(),
+        _ if plans.iter().flat_map(|plan| plan.settings.services.values()).all(is_bare) => {
+            "in your project, run `deployinator init` unless it has a deployinator.toml or bin/serve, then `deployinator push . --wait`".to_owned()
+        }
+        Some(name) => {
+            format!("deploy a folder with bin/serve or deployinator.toml: `deployinator push ./dist --service {name} --wait`")
+        }
+        None => "deploy a folder with bin/serve or deployinator.toml: `deployinator push ./dist --wait`".to_owned(),
+    };
+    Summary { services, next, ..summary }
+}
+
+fn services(plans: &[HostPlan]) -> Vec<ServiceName> {
+    let names: BTreeSet<_> = plans.iter().flat_map(|plan| plan.settings.services.keys()).collect();
+    names.into_iter().cloned().collect()
+}

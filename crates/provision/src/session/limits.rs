@@ -1,0 +1,258 @@
+//! The bans and policies that this machine has seen. The record brings roles back after a loss, so
+//! their limits must outlive the log too.
+//!
+//! Each has its own file in the fleet's folder. So concurrent commands and a takeover lose none,
+//! and older command lines leave them alone.
+
+use std::{
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use api::{Client, ClientError, Failure, Operation, v1};
+use model::{
+    ServiceName,
+    fleet::{Ban, Operator},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::cluster;
+use crate::{
+    Session,
+    apply::certificates,
+    edit::fleet_file::policy,
+    import::store::SPARE_FILE,
+    join,
+    local::{RECORD_FILE, Record, failed},
+    record::{FleetRecord, view::digest},
+};
+
+const BANS: &str = "bans";
+const POLICIES: &str = "policies";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Serialize, Deserialize)]
+struct SeenBan {
+    ban: Ban,
+    reason: String,
+    added_at_ms: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SeenPolicy {
+    pub(crate) text: String,
+    pub(crate) seen_at_ms: u64,
+    /// The spare record's policy at that time. If that changes, an older command line has seen a
+    /// newer one.
+    recorded: Option<String>,
+}
+
+/// Copies the cluster's bans and policies to the fleet's `folder`. A ban that the cluster lacks is
+/// kept, because its log may have gone back.
+pub async fn remember(
+    folder: &Path,
+    client: &Client,
+    policy_text: impl Fn(&v1::Policy) -> String,
+) -> Result<(), Failure> {
+    let client = client.clone().verbatim();
+    let bans = match client.bans().await {
+        Err(ClientError::Refused { .. }) => Vec::new(),
+        list => list?.bans,
+    };
+    for entry in bans {
+        let Some(ban) = subject(&entry) else { continue };
+        let reason = entry.by.unwrap_or_default().reason;
+        write(&ban_file(folder, &ban), &SeenBan { ban, reason, added_at_ms: entry.at_ms })?;
+    }
+
+    let status = client.status(None).await?;
+    let local: Option<Record> = read(&folder.join(RECORD_FILE))?;
+    // Until a rebuild has finished, the cluster has only default policies.
+    if status.stale || local.is_some_and(|it| it.rebuild.is_some()) {
+        return Ok(());
+    }
+    let spare = fs::read_to_string(folder.join(SPARE_FILE)).unwrap_or_default();
+    let record = FleetRecord::decode(&spare).ok().flatten().unwrap_or_default();
+    for service in &status.services {
+        let Ok(name) = service.service.parse::<ServiceName>() else { continue };
+        let seen = SeenPolicy {
+            text: policy_text(&service.effective_policy()),
+            seen_at_ms: now_ms(),
+            recorded: record.services.get(&name).and_then(|it| it.policy.clone()),
+        };
+        write(&policy_file(folder, &name), &seen)?;
+    }
+    Ok(())
+}
+
+pub fn forget(folder: &Path, ban: &Ban) -> Result<(), Failure> {
+    let file = ban_file(folder, ban);
+    match fs::remove_file(&file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result.map_err(failed("remove", &file)),
+    }
+}
+
+/// The warning if [`remember`] fails after a change.
+pub fn warning(failure: &Failure) -> String {
+    format!(
+        "this machine has not saved the bans and policies for `recover`: {}. To repeat that: `deployinator ban list`",
+        failure.text
+    )
+}
+
+impl Session {
+    pub async fn remember_limits(&self) {
+        let text = |policy: &_| self.frontend.policy_text(policy);
+        if let Err(failure) = remember(&self.local.folder, &self.client, text).await {
+            self.warn_once(&warning(&failure));
+        }
+    }
+
+    /// Adds the remembered bans that the cluster lacks. A colleague may have lifted one, so it
+    /// never bans the user or a host of the `record`.
+    pub(crate) async fn restore_bans(&self, record: &FleetRecord) -> Result<(), Failure> {
+        let admin = self.local.own_admin();
+        let own_key =
+            self.local.saved_fleet()?.tls.and_then(|it| certificates::stored_key(Path::new(&it)));
+        for SeenBan { ban, reason, .. } in bans(&self.local.folder)? {
+            let is_needed = match &ban {
+                Ban::Person(name) => name == admin.as_str(),
+                Ban::Host(name) => record.host(name).is_some(),
+                Ban::Key(key) => own_key.is_some_and(|own| own.id() == *key),
+            };
+            if is_needed {
+                self.warn(&format!("the ban of {ban} is not restored, because it would lock out you or a current host"));
+                continue;
+            }
+
+            self.progress(&format!("keeping the ban of {ban}"));
+            let by = Some(Operator::new(admin.as_str(), reason).into());
+            let request = v1::BanRequest { subject: Some(ban.clone().into()), by };
+            // A new cluster raises its level just after it has formed.
+            let advice = ("a ban is not restored", "run the same command again");
+            let added = cluster::poll(self, advice, TIMEOUT, async |client| {
+                let list = client.bans().await.map_err(|error| error.to_string())?;
+                if list.stale || list.bans.iter().all(|it| subject(it).as_ref() != Some(&ban)) {
+                    let added = client.operate(Operation::AddBan(request.clone())).await;
+                    added.map_err(|error| error.to_string())?;
+                }
+                Ok(())
+            });
+            added.await?;
+        }
+        Ok(())
+    }
+}
+
+/// The service's newest known policy.
+pub(crate) fn last_policy(
+    folder: &Path,
+    record: &FleetRecord,
+    name: &ServiceName,
+) -> Result<Option<SeenPolicy>, Failure> {
+    let recorded = record.services.get(name).and_then(|it| it.policy.clone());
+    let seen: Option<SeenPolicy> = read(&policy_file(folder, name))?;
+    let Some(text) =
+        recorded.filter(|it| seen.as_ref().and_then(|seen| seen.recorded.as_ref()) != Some(it))
+    else {
+        return Ok(seen);
+    };
+    Ok(Some(SeenPolicy { text, seen_at_ms: seen.map_or(0, |it| it.seen_at_ms), recorded: None }))
+}
+
+/// The roles, bans and gates that a rebuild restores, for its plan.
+pub(crate) fn describe(folder: &Path, record: &FleetRecord) -> Result<Vec<String>, Failure> {
+    let saved = fs::metadata(folder.join(SPARE_FILE)).and_then(|it| it.modified());
+    let saved = age(saved.map_or(0, milliseconds));
+    let files = record.hosts.first().map(|host| record.files_of(&host.name).shared());
+    let roles = files.unwrap_or_default().keys().into_iter().filter_map(|(key, role)| {
+        let name = key.strip_prefix("people.")?.strip_suffix(".role")?;
+        Some(format!("{name} ({})", role.trim_matches('"')))
+    });
+    let mut lines = vec![format!("roles, recorded {saved}: {}", join(roles))];
+
+    for SeenBan { ban, added_at_ms, .. } in bans(folder)? {
+        lines.push(format!("ban, added {}: {ban}", age(added_at_ms)));
+    }
+    for name in record.services.iter().filter(|(_, it)| !it.is_removed()).map(|(name, _)| name) {
+        let Some(seen) = last_policy(folder, record, name)? else { continue };
+        let keys = policy::keys(&seen.text).into_iter().filter(|(key, _)| !key.ends_with(".name"));
+        let gates =
+            join(keys.filter_map(|(key, value)| {
+                Some(format!("{} = {value}", key.strip_prefix("gate.")?))
+            }));
+        let when =
+            if seen.seen_at_ms == 0 { format!("at least {saved}") } else { age(seen.seen_at_ms) };
+        lines.push(format!(
+            "gates of {name}, seen {when}: {}",
+            if gates.is_empty() { "none" } else { &gates }
+        ));
+    }
+    lines.push(
+        "bans and gates that this machine has not seen come back only from a backup".to_owned(),
+    );
+    Ok(lines)
+}
+
+fn bans(folder: &Path) -> Result<Vec<SeenBan>, Failure> {
+    let folder = folder.join(BANS);
+    let mut bans: Vec<SeenBan> = Vec::new();
+    if folder.exists() {
+        for entry in fs::read_dir(&folder).map_err(failed("read", &folder))? {
+            let file = entry.map_err(failed("read", &folder))?.path();
+            if file.extension().is_some_and(|it| it == "json") {
+                bans.extend(read(&file)?);
+            }
+        }
+    }
+    bans.sort_by_key(|it| it.added_at_ms);
+    Ok(bans)
+}
+
+fn subject(entry: &v1::Ban) -> Option<Ban> {
+    format!("{} {}", entry.kind, entry.name).parse().ok()
+}
+
+fn ban_file(folder: &Path, ban: &Ban) -> PathBuf {
+    folder.join(BANS).join(format!("{}.json", digest(&ban.to_string())))
+}
+
+fn policy_file(folder: &Path, service: &ServiceName) -> PathBuf {
+    folder.join(POLICIES).join(format!("{service}.json"))
+}
+
+fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Failure> {
+    match fs::read(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        text => serde_json::from_slice(&text.map_err(failed("read", file))?)
+            .map_err(failed("read", file)),
+    }
+}
+
+fn write(file: &Path, value: &impl Serialize) -> Result<(), Failure> {
+    let text = serde_json::to_vec(value).map_err(failed("write", file))?;
+    if fs::read(file).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    fs::create_dir_all(file.with_file_name(""))
+        .and_then(|()| atomicfile::replace(file, &text, atomicfile::PRIVATE))
+        .map_err(failed("write", file))
+}
+
+fn milliseconds(time: SystemTime) -> u64 {
+    let elapsed = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    elapsed.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+fn now_ms() -> u64 {
+    milliseconds(SystemTime::now())
+}
+
+fn age(at_ms: u64) -> String {
+    let age =
+        humantime::format_duration(Duration::from_secs(now_ms().saturating_sub(at_ms) / 1000));
+    format!("{} ago", age.to_string().split(' ').next().unwrap_or_default())
+}

@@ -1,0 +1,69 @@
+//! Keeps lost hosts out of the cluster, until a command names them.
+
+use std::time::Duration;
+
+use api::{Failure, Operation, v1::MarkHostLostRequest};
+use model::{
+    HostId,
+    fleet::{Operator, since},
+};
+
+use super::cluster;
+use crate::Session;
+
+const NO_ANSWER: (&str, &str) = ("the cluster does not answer", "see `deployinator status`");
+
+/// Marks the hosts as lost, except where a member has taken the name. Returns the summary's lines.
+pub(crate) async fn keep_out(
+    session: &Session,
+    hosts: &[HostId],
+    timeout: Duration,
+    operator: &Operator,
+) -> Result<Vec<String>, Failure> {
+    let cluster = cluster::poll(session, NO_ANSWER, timeout, cluster::show).await?;
+    // A new cluster raises its level just after it has formed, and the call waits for that.
+    let is_supported = cluster.level_held.is_none()
+        && cluster.hosts.iter().all(|host| host.level >= since::LOST_HOSTS);
+
+    let mut lines = Vec::new();
+    for host in hosts.iter().filter(|it| cluster.hosts.iter().all(|own| own.host != it.as_str())) {
+        let command = format!("`deployinator recover USER@{host}`");
+        if is_supported || cluster.fleet_level >= since::LOST_HOSTS {
+            if !cluster.lost.contains(&host.to_string()) {
+                mark(session, host, false, operator).await?;
+            }
+            lines.push(format!(
+                "if {host} returns, it gets no vote or work until you run {command}"
+            ));
+        } else {
+            lines.push(format!("below fleet level 7, {host} joins by itself if it returns: then run {command} at once"));
+        }
+    }
+    Ok(lines)
+}
+
+/// Lets those of the hosts join that are marked as lost.
+pub(crate) async fn take_back(
+    session: &Session,
+    hosts: &[HostId],
+    timeout: Duration,
+    operator: &Operator,
+) -> Result<(), Failure> {
+    let lost = cluster::poll(session, NO_ANSWER, timeout, cluster::show).await?.lost;
+    for host in hosts.iter().filter(|host| lost.contains(&host.to_string())) {
+        session.progress(&format!("{host}: letting it join again"));
+        mark(session, host, true, operator).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn mark(
+    session: &Session,
+    host: &HostId,
+    undo: bool,
+    by: &Operator,
+) -> Result<(), Failure> {
+    let request = MarkHostLostRequest { host: host.to_string(), by: Some(by.clone().into()), undo };
+    session.client.operate(Operation::MarkHostLost(request)).await?;
+    Ok(())
+}
