@@ -4,6 +4,7 @@
 //! from the host's own copy of the record, so a disk restored from a snapshot undoes nothing. A
 //! host without an older copy keeps all its files.
 
+mod report;
 pub(crate) mod store;
 
 use model::{HostId, ServiceName, text::fix_line_ends};
@@ -45,6 +46,12 @@ impl FleetRecord {
     fn merged_files(&self, host: &Host) -> ConfigFiles {
         let Some(base) = self.older_copy(host) else { return host.facts.files.clone() };
         let name = host.name();
+        // Another admin may have changed this host while this record's author could not reach it.
+        let suffix = format!("@{name}");
+        let mut changes = base.changed_at.iter().filter(|(key, _)| key.ends_with(&suffix));
+        if changes.any(|(key, serial)| self.changed_at.get(key) < Some(serial)) {
+            return host.facts.files.clone();
+        }
         merge_files(&base.derive(&name), &self.derive(&name), &host.facts.files)
     }
 
@@ -61,9 +68,14 @@ impl FleetRecord {
 
         // An interrupted update has replaced only some of the site's files.
         let found = found?;
-        let Some((old, new)) = old.zip(new) else { return Some(found) };
+        let (Some(old), Some(new)) = (old, new.clone()) else { return new.or(Some(found)) };
+        let [was, wanted, own] = [&old.options, &new.options, &found.options];
+        let mut options = merge(&was, wanted, own).clone();
+        options.domains = merge(&was.domains, wanted.domains.clone(), own.domains.clone());
+        let [was, wanted, own] = [was, wanted, own].map(|it| it.features.has_directives);
+        options.features.has_directives = merge(&was, wanted, own);
         Some(SiteRecord {
-            options: merge(&old.options, new.options, found.options),
+            options,
             page: merge(&old.page, new.page, found.page),
             acme_root: merge(&old.acme_root, new.acme_root, found.acme_root),
             directives: merge(&old.directives, new.directives, found.directives),

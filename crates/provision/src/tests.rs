@@ -21,6 +21,8 @@ const PASSWORD: &str = "respond 401";
 async fn fleet() -> (Rc<World>, [Snapshot; 2]) {
     let world = World::new(4).await;
     fs::write(world.home.path().join("password"), PASSWORD).unwrap();
+    let file = "version = 1\nfleet = 'prod'\nservice.worker.hosts = ['h2', 'h3']";
+    fs::write(world.home.path().join("worker.toml"), file).unwrap();
     let run = async |commands: &[&str]| {
         for command in commands {
             world.command(command).await.expect(command);
@@ -149,6 +151,11 @@ async fn new_domain_converges() {
 }
 
 #[tokio::test]
+async fn fleet_file_converges() {
+    play("setup --file ~/worker.toml --yes", &[0, 1, 2]).await;
+}
+
+#[tokio::test]
 async fn local_setting_converges() {
     play("configure store.keep_releases=9 h1", &[0]).await;
 }
@@ -209,6 +216,34 @@ async fn restored_host_keeps_a_later_edit() {
     world.assert_site_is_whole(&[0, 1], "setup");
     let state = world.state();
     assert_eq!([&state["h2 disk web.html"], &state["h2 disk own.toml"]], ["edited", "# edited"]);
+}
+
+#[tokio::test]
+async fn edited_option_in_a_snapshot_removes_no_password() {
+    let (world, [_, earlier]) = fleet().await;
+    let mut machine = earlier.machines[1].clone();
+    let site = machine.disk.get_mut(&format!("{SITES_DIR}/web.caddy")).unwrap();
+    *site = site.replace(r#""compresses":true"#, r#""compresses":false"#);
+    world.machines.borrow_mut()[1] = machine;
+
+    world.command("setup").await.unwrap();
+    world.assert_site_is_whole(&[0, 1], "setup");
+    assert!(!world.state()["h1 loaded web.caddy"].contains("encode"));
+}
+
+#[tokio::test]
+async fn changes_on_both_sides_of_a_partition_are_kept() {
+    let (world, _) = fleet().await;
+    let start = world.snapshot();
+    world.command("configure store.keep_releases=7 h1").await.unwrap();
+    let changed = world.snapshot().machines.remove(0);
+
+    world.restore(&start);
+    world.command("configure store.keep_releases=8 h2").await.unwrap();
+    world.command("configure store.keep_releases=9 h2").await.unwrap();
+    world.machines.borrow_mut()[0] = changed;
+    world.command("setup").await.unwrap();
+    assert_eq!(world.state()["h1 loaded mine.toml"], "store.keep_releases=7");
 }
 
 #[tokio::test]

@@ -251,7 +251,9 @@ async fn site_requests(
 
     for request in &mut sites {
         let added = match file {
-            Some(file) => file.services[&request.service].hosts.clone(),
+            Some(file) => {
+                file.services.get(&request.service).map(|it| it.hosts.clone()).unwrap_or_default()
+            }
             None => {
                 hosts.iter().filter(|it| args.hosts.contains(&it.ssh)).map(Host::name).collect()
             }

@@ -12,6 +12,7 @@ use atomicfile::PRIVATE;
 use model::HostId;
 use serde_json::{Value, json};
 
+use super::report;
 use crate::{
     Request, Session,
     inspect::facts::Host,
@@ -20,7 +21,7 @@ use crate::{
         FleetRecord, Origin, WITHHELD,
         files::{self, ConfigFiles},
         is_withheld,
-        view::{self, digest},
+        view::digest,
     },
 };
 
@@ -190,32 +191,8 @@ impl Transaction {
 
         let outdated = members.iter().filter(|it| expected.is_outdated(it)).map(|it| it.name());
         let outdated: BTreeSet<HostId> = outdated.collect();
-        if !outdated.is_empty() {
-            let mut found = FleetRecord { serial: 0, ..record.clone() };
-            found.import(&members);
-            let mut lines = view::describe(&view::differences(&found, &record));
-            lines.insert(0, format!(
-                "outdated settings, as after a restore from a snapshot, stay on {} until `deployinator recover` or `deployinator setup` has run",
-                crate::join(&outdated)
-            ));
-            session.warn_once(&lines.join("\n  "));
-        }
-        let edits = view::describe(&view::differences(&expected, &record));
-        if !expected.hosts.is_empty() && !edits.is_empty() {
-            session.progress("keeping these changes, which were made on the hosts:");
-            edits.iter().for_each(|line| session.progress(&format!("  {line}")));
-        }
-        for site in record.served_sites() {
-            let service = &site.options.service;
-            if site.directives.is_some() && site.active_directives().is_none() {
-                session.warn_once(&format!(
-                    "the site of {service} has lost its directives. Pass them again, or confirm that: `deployinator setup --service {service} --disable directives`"
-                ));
-            }
-            for host in site.lagging.keys() {
-                session.warn_once(&format!("the site of {service} on {host} lacks its recorded options or directives until `deployinator setup` has run"));
-            }
-        }
+        report::edits(session, &expected, &record);
+        report::outdated(session, &record, &members, &outdated);
 
         record.stamp(&stored);
         Ok(Self { imported: record.clone(), record, hosts: hosts.to_vec(), outdated })
