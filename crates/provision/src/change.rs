@@ -54,12 +54,22 @@ impl Change {
         edit(&mut transaction.record, &Vec::from_iter(selected.iter().map(Host::name)))?;
 
         let edits = collect_all(selected.iter().map(|host| derive(session, &transaction, host)))?;
+        // Caddy may have got the ports of a command that failed, or of files that are invalid.
+        let is_caddy_suspect = transaction.record.served_sites().next().is_some()
+            && (transaction.is_claimed()
+                || selected.iter().any(|it| it.facts.files.settings().is_err()));
+        let is_whole = inspection.unreached.is_empty() && session.members.is_ok();
+
         let args = Setup { ssh: ssh.clone(), timeout: TIMEOUT, ..Setup::default() };
         let mut inputs = Inputs::new(session, args, transaction)?;
         let leaving = match scope {
             Scope::Fleet { leaving } => leaving,
             Scope::Hosts if edits.iter().any(Edit::needs_fleet) => Vec::new(),
+            Scope::Hosts if is_caddy_suspect && is_whole => Vec::new(),
             Scope::Hosts => {
+                if is_caddy_suspect {
+                    session.warn("Caddy may have outdated ports. Once all hosts answer, run `deployinator setup`");
+                }
                 edits::check(session, &edits)?;
                 let plan = Plan { record: inputs.transaction.record.clone(), ..Plan::default() };
                 return Ok(Self { edits, inputs, plan });

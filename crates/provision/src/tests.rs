@@ -247,6 +247,32 @@ async fn changes_on_both_sides_of_a_partition_are_kept() {
 }
 
 #[tokio::test]
+async fn abandoned_check_port_is_taken_out_of_caddy() {
+    let (world, _) = fleet().await;
+    let undo = "configure #nothing h1 h2";
+    world.command(undo).await.unwrap();
+    let start = world.snapshot();
+    let expected = world.state();
+    for budget in 1..20 {
+        world.restore(&start);
+        world.budget.set(budget);
+        let result = world.command("configure service.web.balancer.port=7000 h1 h2").await;
+        world.budget.set(usize::MAX);
+        world.command(undo).await.unwrap();
+        world.assert_state(&expected, &format!("{budget} changes: {result:?}"));
+    }
+}
+
+#[tokio::test]
+async fn invalid_file_is_repaired_while_another_host_is_off() {
+    let (world, _) = fleet().await;
+    world.machines.borrow_mut()[0].disk.insert(format!("{CONFIG_DIR}/mine.toml"), "bad=1".into());
+    world.machines.borrow_mut()[1].is_off = true;
+    world.command("configure #good h1").await.unwrap();
+    assert_eq!(world.state()["h1 loaded mine.toml"], "#good");
+}
+
+#[tokio::test]
 async fn export_needs_no_particular_host() {
     let (world, _) = fleet().await;
     let expected = world.command("export").await.unwrap();

@@ -81,7 +81,8 @@ impl Edit {
     /// Whether a site must follow this edit, or the host needs a new service's account.
     pub(crate) fn needs_fleet(&self) -> bool {
         let files = &self.host.facts.files;
-        let before = files.settings().map(|it| it.services).unwrap_or_default();
+        // The repair of invalid files must not need other hosts.
+        let Ok(Settings { services: before, .. }) = files.settings() else { return false };
         let target =
             |it: &config::Service| (it.address, it.instances, it.beside, it.balancer.clone());
         let moves = |name: &ServiceName| {
