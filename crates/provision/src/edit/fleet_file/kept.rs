@@ -18,20 +18,37 @@ impl FleetFile {
         let has_table = |table: &[String]| {
             stated.range(table.to_vec()..).next().is_some_and(|(key, _)| key.starts_with(table))
         };
-        let values: Vec<_> = stated.iter().map(|(key, value)| (on_hosts(key), value)).collect();
+        let settings: Vec<_> =
+            stated.iter().map(|(key, value)| (on_hosts(key), key, value)).collect();
+        let exported = entries(export);
 
         let mut lines = Vec::new();
-        for (key, value) in entries(export) {
+        for (key, value) in exported.clone() {
             let Some(length) = (1..=key.len()).find(|length| !has_table(&key[..*length])) else {
                 continue;
             };
             let setting = on_hosts(&key);
-            if values.contains(&(setting.clone(), &value))
+            let same = settings.iter().filter(|it| it.0 == setting && *it.2 == value);
+            let is_stated =
+                |host: &str| same.clone().any(|(_, key, _)| key[0] != "host" || key[1] == host);
+            if hosts_of(&key, &exported).all(is_stated)
                 || is_default(&parts(&setting), &value, admin)
             {
                 continue;
             }
-            lines.extend(self.removal(&key, length).filter(|line| !lines.contains(line)));
+
+            // The commands for settings and people act on all hosts.
+            let group =
+                if setting[0] == "people" && length < key.len() { &setting[..2] } else { &setting };
+            let line =
+                match setting[0] != "files" && settings.iter().any(|it| it.0.starts_with(group)) {
+                    true => Some(format!(
+                        "{}: state it here, or edit the hosts that should lack it",
+                        dotted(&key)
+                    )),
+                    false => self.removal(&key, length),
+                };
+            lines.extend(line.filter(|line| !lines.contains(line)));
         }
         lines
     }
@@ -83,7 +100,12 @@ impl FleetFile {
             ) => return None,
             _ => match parts(&setting)[..] {
                 ["files", file] => {
-                    (format!("file {file}"), format!("hosts configure {file} --remove"))
+                    let filter = if key.len() > 2 {
+                        format!(" --{} {}", key[0], key[1])
+                    } else {
+                        String::new()
+                    };
+                    (format!("file {file}"), format!("hosts configure {file} --remove{filter}"))
                 }
                 ["people", name, ..] if length < key.len() => {
                     (format!("person {name}"), format!("people remove {name} --reason WHY"))
@@ -121,6 +143,16 @@ fn entries(text: &str) -> Values {
         }
     }
     entries
+}
+
+/// The hosts to which an exported key applies.
+fn hosts_of<'a>(key: &'a Key, exported: &'a Values) -> impl Iterator<Item = &'a str> {
+    exported.keys().filter_map(|other| match (key[0].as_str(), &parts(other)[..]) {
+        ("service", ["service", name, "hosts", host]) => (*name == key[1]).then_some(*host),
+        ("service", _) => None,
+        (table, ["host", host, "ssh"]) => (table != "host" || *host == key[1]).then_some(*host),
+        _ => None,
+    })
 }
 
 /// A setting or attachment can stand in the table of the fleet, of a service, or of a host.

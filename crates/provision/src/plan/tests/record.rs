@@ -127,6 +127,17 @@ fn each_deleted_entry_is_named() {
 }
 
 #[test]
+fn setting_of_one_host_does_not_cover_another() {
+    let fleet = Fleet::from_file(FILE);
+    let role = "people.bob.role = \"viewer\"";
+    let text = FILE
+        .replace(&format!("settings.{role}"), "")
+        .replace("\"h1\" }", &format!("\"h1\", settings.{role} }}"));
+    let kept = fleet.kept(&text).concat();
+    assert!(kept.contains("people.bob.role") && !kept.contains("people remove"), "{kept}");
+}
+
+#[test]
 fn bad_input_is_refused_with_its_line() {
     for (from, to, line, cause) in [
         ("version = 1", "version = 2", 1, "version = 1"),
