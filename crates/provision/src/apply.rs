@@ -53,8 +53,9 @@ impl Change {
         if session.members.is_ok() {
             if transaction.has_gone_back() {
                 session.restore_bans(&transaction.record).await.map_err(unchanged)?;
+            } else {
+                session.remember_limits().await;
             }
-            session.remember_limits().await;
         }
         Ok(())
     }
@@ -82,6 +83,9 @@ impl Change {
         if session.members.is_ok() && !settings.is_empty() {
             session.connect().await?;
             cluster::wait(session, &settings, self.inputs.args.timeout).await?;
+        }
+        if session.members.is_ok() && self.inputs.transaction.has_gone_back() {
+            session.restore_policies(&self.plan.record, None).await.map_err(incomplete)?;
         }
 
         for name in &self.plan.without_front {

@@ -116,6 +116,11 @@ impl FleetRecord {
         self.services.get(service)?.active_site()
     }
 
+    /// The services that have a host.
+    pub(crate) fn placed_services(&self) -> impl Iterator<Item = &ServiceName> {
+        self.services.iter().filter(|(_, it)| !it.hosts.is_empty()).map(|(name, _)| name)
+    }
+
     /// The sites that have a front host.
     pub(crate) fn served_sites(&self) -> impl Iterator<Item = &SiteRecord> {
         self.services.values().filter_map(|it| it.site.as_ref()).filter(|it| !it.fronts.is_empty())
@@ -159,8 +164,7 @@ impl FleetRecord {
     /// Adds or replaces hosts. Each has all of its files, which also decide its services.
     pub(crate) fn set_hosts(&mut self, changed: impl IntoIterator<Item = HostRecord>) {
         let mut hosts = self.expanded_hosts();
-        let placed = self.services.iter().filter(|(_, it)| !it.hosts.is_empty());
-        let placed: Vec<ServiceName> = placed.map(|(name, _)| name.clone()).collect();
+        let placed: Vec<ServiceName> = self.placed_services().cloned().collect();
 
         for mut host in changed {
             host.files.0.retain(|name, _| !files::is_derived(name));

@@ -3,6 +3,7 @@
 pub mod cluster;
 pub mod limits;
 pub(crate) mod lost_hosts;
+mod policies;
 
 use std::{
     cell::{Cell, RefCell},

@@ -331,7 +331,7 @@ async fn rebuild_lists_the_newest_limits() {
     let (world, _) = fleet().await;
     let gate = |approvals: u8| format!("gate = [{{ name = 'review', approvals = {approvals} }}]");
     let client = api::Client::new(vec![world.cluster.address().clone()]);
-    limits::remember(&world.folder(), &client, |_| gate(2)).await.unwrap();
+    limits::remember(&world.folder(), &client, true, |_| gate(2)).await.unwrap();
     let describe = |record: &_| limits::describe(&world.folder(), record).unwrap().concat();
 
     let mut record = spare(&world);

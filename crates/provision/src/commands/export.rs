@@ -47,7 +47,7 @@ pub async fn export(session: &Session) -> Result<String, Failure> {
         transaction.begin(session)?;
         transaction.commit(session, None)?;
     }
-    if session.members.is_ok() {
+    if session.members.is_ok() && !transaction.has_gone_back() {
         session.remember_limits().await;
     }
 

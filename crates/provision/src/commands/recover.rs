@@ -106,7 +106,7 @@ pub async fn prepare(
 
 /// Lists what only a person can decide.
 pub async fn open_decisions(session: &Session) -> Result<Vec<String>, Failure> {
-    let mut lines = Vec::new();
+    let mut lines = session.missing_bans().await?;
     for service in session.client.status(None).await?.services {
         let name = &service.service;
         if service.hosts.is_empty() {

@@ -198,8 +198,11 @@ impl Transaction {
         Ok(Self { imported: record.clone(), record, hosts: hosts.to_vec(), outdated })
     }
 
-    /// Adds facts to the imported record. Call it before any edit.
+    /// Adds facts from the log, unless that may be outdated. Call it before any edit.
     pub(crate) fn observe(&mut self, change: impl FnOnce(&mut FleetRecord)) {
+        if self.has_gone_back() {
+            return;
+        }
         change(&mut self.record);
         self.record.stamp(&self.imported);
         self.imported = self.record.clone();
@@ -217,8 +220,8 @@ impl Transaction {
 
     /// Whether all hosts are outdated, and so the log may be too.
     pub(crate) fn has_gone_back(&self) -> bool {
-        let mut existing = self.hosts.iter().filter(|host| !host.is_new());
-        !self.outdated.is_empty() && existing.all(|host| self.outdated.contains(&host.name()))
+        let hosts = &self.imported.hosts;
+        !hosts.is_empty() && hosts.iter().all(|host| self.outdated.contains(&host.name))
     }
 
     /// Whether another command is running, or was interrupted.

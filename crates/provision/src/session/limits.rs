@@ -40,20 +40,23 @@ struct SeenBan {
     added_at_ms: u64,
 }
 
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SeenPolicy {
-    pub(crate) text: String,
-    pub(crate) seen_at_ms: u64,
+#[derive(Serialize, Deserialize, Default)]
+struct SeenPolicy {
+    text: String,
+    seen_at_ms: u64,
+    revision: u64,
     /// The spare record's policy at that time. If that changes, an older command line has seen a
     /// newer one.
     recorded: Option<String>,
 }
 
 /// Copies the cluster's bans and policies to the fleet's `folder`. A ban that the cluster lacks is
-/// kept, because its log may have gone back.
+/// kept, because its log may have gone back. For the same reason, only a change replaces a policy
+/// with one of an earlier revision.
 pub async fn remember(
     folder: &Path,
     client: &Client,
+    is_change: bool,
     policy_text: impl Fn(&v1::Policy) -> String,
 ) -> Result<(), Failure> {
     let client = client.clone().verbatim();
@@ -77,7 +80,12 @@ pub async fn remember(
     let record = FleetRecord::decode(&spare).ok().flatten().unwrap_or_default();
     for service in &status.services {
         let Ok(name) = service.service.parse::<ServiceName>() else { continue };
+        let old: Option<SeenPolicy> = read(&policy_file(folder, &name)).unwrap_or_default();
+        if !is_change && old.is_some_and(|it| it.revision > status.revision) {
+            continue;
+        }
         let seen = SeenPolicy {
+            revision: status.revision,
             text: policy_text(&service.effective_policy()),
             seen_at_ms: now_ms(),
             recorded: record.services.get(&name).and_then(|it| it.policy.clone()),
@@ -106,9 +114,47 @@ pub fn warning(failure: &Failure) -> String {
 impl Session {
     pub async fn remember_limits(&self) {
         let text = |policy: &_| self.frontend.policy_text(policy);
-        if let Err(failure) = remember(&self.local.folder, &self.client, text).await {
+        if let Err(failure) = remember(&self.local.folder, &self.client, true, text).await {
             self.warn_once(&warning(&failure));
         }
+    }
+
+    /// Sets the policies that this machine has seen, unless a restored backup is newer.
+    pub(crate) async fn restore_policies(
+        &self,
+        record: &FleetRecord,
+        backup_at_ms: Option<u64>,
+    ) -> Result<(), Failure> {
+        let operator = Operator::new(self.local.own_admin().as_str(), "recover");
+        for name in record.placed_services() {
+            let seen = last_policy(&self.local.folder, record, name)?;
+            let Some(seen) = seen.filter(|it| Some(it.seen_at_ms) > backup_at_ms) else { continue };
+            let Ok(wanted) = config::policy(&seen.text, "") else {
+                self.warn(&format!(
+                    "the saved policy of {name} is invalid, so its gates are not restored"
+                ));
+                continue;
+            };
+            let edit = |policy: &mut v1::Policy, _| {
+                *policy = wanted.into();
+                Ok("restoring its policy".to_owned())
+            };
+            self.edit_policy(name, TIMEOUT, &operator, edit).await?;
+        }
+        Ok(())
+    }
+
+    /// A line for each remembered ban that the cluster lacks.
+    pub(crate) async fn missing_bans(&self) -> Result<Vec<String>, Failure> {
+        let mut missing = bans(&self.local.folder)?;
+        if !missing.is_empty() {
+            let current = self.client.bans().await?.bans;
+            missing.retain(|seen| current.iter().all(|it| subject(it).as_ref() != Some(&seen.ban)));
+        }
+        let lines = missing.iter().map(|SeenBan { ban, .. }| {
+            format!("the cluster lacks the ban of {ban}. Unless a colleague has lifted it, repeat it with `deployinator ban add`")
+        });
+        Ok(lines.collect())
     }
 
     /// Adds the remembered bans that the cluster lacks. A colleague may have lifted one, so it
@@ -148,7 +194,7 @@ impl Session {
 }
 
 /// The service's newest known policy.
-pub(crate) fn last_policy(
+fn last_policy(
     folder: &Path,
     record: &FleetRecord,
     name: &ServiceName,
@@ -160,7 +206,7 @@ pub(crate) fn last_policy(
     else {
         return Ok(seen);
     };
-    Ok(Some(SeenPolicy { text, seen_at_ms: seen.map_or(0, |it| it.seen_at_ms), recorded: None }))
+    Ok(Some(SeenPolicy { text, ..seen.unwrap_or_default() }))
 }
 
 /// The roles, bans and gates that a rebuild restores, for its plan.
@@ -179,22 +225,25 @@ pub(crate) fn describe(folder: &Path, record: &FleetRecord) -> Result<Vec<String
     }
     for name in record.services.iter().filter(|(_, it)| !it.is_removed()).map(|(name, _)| name) {
         let Some(seen) = last_policy(folder, record, name)? else { continue };
-        let keys = policy::keys(&seen.text).into_iter().filter(|(key, _)| !key.ends_with(".name"));
-        let gates =
-            join(keys.filter_map(|(key, value)| {
-                Some(format!("{} = {value}", key.strip_prefix("gate.")?))
-            }));
         let when =
             if seen.seen_at_ms == 0 { format!("at least {saved}") } else { age(seen.seen_at_ms) };
-        lines.push(format!(
-            "gates of {name}, seen {when}: {}",
-            if gates.is_empty() { "none" } else { &gates }
-        ));
+        lines.push(format!("gates of {name}, seen {when}: {}", gates(&seen)));
+        let own: Option<SeenPolicy> = read(&policy_file(folder, name))?;
+        if let Some(other) = own.as_ref().map(gates).filter(|it| *it != gates(&seen)) {
+            lines.push(format!("  an older command line has recorded those in place of: {other}"));
+        }
     }
     lines.push(
-        "bans and gates that this machine has not seen come back only from a backup".to_owned(),
+        "only a backup can add newer bans and gates; its policies win if it is newer".to_owned(),
     );
     Ok(lines)
+}
+
+fn gates(policy: &SeenPolicy) -> String {
+    let keys = policy::keys(&policy.text).into_iter().filter(|(key, _)| !key.ends_with(".name"));
+    let gates = keys.filter_map(|(key, it)| Some(format!("{} = {it}", key.strip_prefix("gate.")?)));
+    let text = join(gates);
+    if text.is_empty() { "none".to_owned() } else { text }
 }
 
 fn bans(folder: &Path) -> Result<Vec<SeenBan>, Failure> {
@@ -227,8 +276,14 @@ fn policy_file(folder: &Path, service: &ServiceName) -> PathBuf {
 fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Failure> {
     match fs::read(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        text => serde_json::from_slice(&text.map_err(failed("read", file))?)
-            .map_err(failed("read", file)),
+        text => {
+            serde_json::from_slice(&text.map_err(failed("read", file))?).map_err(|error| Failure {
+                next: Some(
+                    "correct that file, or delete it to do without its ban or policy".into(),
+                ),
+                ..failed("read", file)(error)
+            })
+        }
     }
 }
 
@@ -243,8 +298,7 @@ fn write(file: &Path, value: &impl Serialize) -> Result<(), Failure> {
 }
 
 fn milliseconds(time: SystemTime) -> u64 {
-    let elapsed = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    elapsed.as_millis().try_into().unwrap_or(u64::MAX)
+    api::millis(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
 }
 
 fn now_ms() -> u64 {

@@ -114,7 +114,8 @@ pub(crate) fn folder_of(options: &GlobalOptions) -> Option<PathBuf> {
 pub(crate) async fn remember_limits(context: &Context, is_change: bool) {
     let Some(folder) = folder_of(&context.options) else { return };
     let client = if is_change { context.client.clone() } else { context.client.without_retries() };
-    if let Err(failure) = provision::limits::remember(&folder, &client, render::policy_file).await
+    if let Err(failure) =
+        provision::limits::remember(&folder, &client, is_change, render::policy_file).await
         && is_change
     {
         warn(&provision::limits::warning(&failure));

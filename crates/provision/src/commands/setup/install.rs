@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::{
     Failure, Operation,
-    v1::{AfterCanary, GrantSecretsRequest, Policy, ServiceStatus, SetPolicyRequest},
+    v1::{AfterCanary, GrantSecretsRequest, Policy},
 };
 use model::{
     ServiceName,
@@ -18,7 +18,8 @@ use crate::{
     edit::fleet_file::policy,
     incomplete,
     plan::HostPlan,
-    session::{cluster, limits, lost_hosts},
+    record::FleetRecord,
+    session::{cluster, lost_hosts},
 };
 
 /// Returns the summary's lines about the sites.
@@ -51,17 +52,23 @@ pub(super) async fn run(
         backup.restore(session, args.timeout, &operator).await.map_err(incomplete)?;
         cluster::wait(session, &settings, args.timeout).await?;
     }
-    if args.restores_record
-        || (session.members.is_err() && change.inputs.transaction.has_gone_back())
-    {
-        session.restore_bans(&change.plan.record).await.map_err(incomplete)?;
+    let record = &change.plan.record;
+    let restores_limits = args.restores_record || change.inputs.transaction.has_gone_back();
+    if restores_limits {
+        session.restore_bans(record).await.map_err(incomplete)?;
     }
     grant_secrets(session, hosts, &operator).await?;
     let pending = &mut session.local.record.pending_grants;
     pending.retain(|(name, _)| hosts.iter().all(|it| it.host.name() != *name));
     session.local.save().map_err(incomplete)?;
-    set_policies(session, args.timeout, &operator).await?;
-    set_stated_policies(session, change, backup, &operator).await.map_err(incomplete)?;
+    set_policies(session, record, args.timeout, &operator).await?;
+    if restores_limits {
+        session
+            .restore_policies(record, backup.map(|it| it.taken_at_ms))
+            .await
+            .map_err(incomplete)?;
+    }
+    set_stated_policies(session, change, &operator).await.map_err(incomplete)?;
 
     let status = session.client.clone().verbatim().status(None).await.map_err(incomplete)?;
     policy::observe(session, &status, &mut change.plan.record);
@@ -136,121 +143,45 @@ fn add_policy_keys(policy: &mut Policy, gets_probation: bool) -> Vec<&'static st
 /// Adds fast rollouts and a probation to the policies of the recorded services.
 async fn set_policies(
     session: &mut Session,
+    record: &FleetRecord,
     timeout: Duration,
     operator: &Operator,
 ) -> Result<(), Failure> {
     while let Some(service) = session.local.record.pending_policies.pop() {
-        // A new cluster raises its level just after it has formed.
-        let timeout_message =
-            ("the fleet is not at level 5", "upgrade all agents; then run the same command again");
-        let status = cluster::poll(session, timeout_message, timeout, async |client| {
-            let status = client
-                .clone()
-                .verbatim()
-                .status(None)
-                .await
-                .map_err(|error| Failure::from(error).text)?;
-            if status.fleet_level >= since::FIRST_POLICIES {
-                Ok(status)
-            } else {
-                Err(format!("it is at level {}", status.fleet_level))
-            }
-        })
-        .await?;
-
         let probations = &mut session.local.record.pending_probations;
-        let mut gets_probation = probations.contains(&service);
+        let wants_probation = probations.contains(&service);
         probations.retain(|name| *name != service);
-        if gets_probation && status.fleet_level < since::PROBATION {
-            gets_probation = false;
-            session.warn(&format!(
-                "{service} gets no probation below fleet level 6. After `deployinator hosts upgrade`, add probation = \"5m\" to its policy"
-            ));
-        }
-
-        if let Some(mut policy) =
-            status.service(service.as_str()).map(ServiceStatus::effective_policy)
-            && let added = add_policy_keys(&mut policy, gets_probation)
-            && !added.is_empty()
-        {
-            session.progress(&format!("{service}: adding {} to its policy", added.join(", ")));
-            let by = Some(operator.clone().into());
-            let request = SetPolicyRequest {
-                service: service.to_string(),
-                by,
-                policy: Some(policy),
-                expected: status.expected_policy(service.as_str()),
-            };
-            session.client.operate(Operation::SetPolicy(request)).await?;
+        let edit = |policy: &mut Policy, level| {
+            if wants_probation && level < since::PROBATION {
+                session.warn(&format!(
+                    "{service} gets no probation below fleet level 6. After `deployinator hosts upgrade`, add probation = \"5m\" to its policy"
+                ));
+            }
+            let added = add_policy_keys(policy, wants_probation && level >= since::PROBATION);
+            Ok(format!("adding {} to its policy", added.join(", ")))
+        };
+        if record.placed_services().any(|name| *name == service) {
+            session.edit_policy(&service, timeout, operator, edit).await?;
         }
         session.local.save()?;
     }
     Ok(())
 }
 
-/// Applies the policies of a fleet file, or in a recovery those that are newer than its backup.
 async fn set_stated_policies(
     session: &Session,
     Change { inputs, plan, .. }: &Change,
-    backup: Option<&Backup>,
     operator: &Operator,
 ) -> Result<(), Failure> {
-    let args = &inputs.args;
-    if inputs.file.is_none() && !args.restores_record {
-        return Ok(());
-    }
-    for (name, _) in plan.record.services.iter().filter(|(_, it)| !it.hosts.is_empty()) {
-        let read = || {
-            cluster::poll(
-                session,
-                ("a policy cannot be read", "see `deployinator status`"),
-                args.timeout,
-                async |client| {
-                    let status = client
-                        .clone()
-                        .verbatim()
-                        .status(Some(name))
-                        .await
-                        .map_err(|error| error.to_string())?;
-                    // A new cluster raises its level just after it has formed.
-                    let found = status.service(name.as_str()).filter(|_| status.fleet_level > 1);
-                    let policy = found.ok_or(format!("{name} is not ready"))?.effective_policy();
-                    Ok((
-                        session.frontend.policy_text(&policy),
-                        status.expected_policy(name.as_str()),
-                    ))
-                },
-            )
+    let Some(file) = &inputs.file else { return Ok(()) };
+    for name in plan.record.placed_services() {
+        let edit = |policy: &mut Policy, _| {
+            if let Some(stated) = file.policy(name, &session.frontend.policy_text(policy))? {
+                *policy = stated.into();
+            }
+            Ok("setting its policy".to_owned())
         };
-        let (current, expected) = read().await?;
-        let wanted = match &inputs.file {
-            Some(file) => file.policy(name, &current)?,
-            None => limits::last_policy(&session.local.folder, &plan.record, name)?
-                .filter(|seen| backup.is_none_or(|it| it.taken_at_ms < seen.seen_at_ms))
-                .and_then(|seen| config::policy(&seen.text, "").ok()),
-        };
-        let Some(policy) = wanted.map(Policy::from) else { continue };
-        let text = session.frontend.policy_text(&policy);
-        if text == current {
-            continue;
-        }
-
-        session.progress(&format!("{name}: setting its policy"));
-        let request = SetPolicyRequest {
-            service: name.to_string(),
-            by: Some(operator.clone().into()),
-            policy: Some(policy),
-            expected,
-        };
-        session.client.operate(Operation::SetPolicy(request)).await?;
-        if read().await?.0 != text {
-            let cause = format!("the agents do not know all keys of the policy of {name}");
-            return Err(Failure::new(
-                api::Exit::Failed,
-                cause,
-                Some("upgrade them: `deployinator hosts upgrade`"),
-            ));
-        }
+        session.edit_policy(name, inputs.args.timeout, operator, edit).await?;
     }
     Ok(())
 }
