@@ -165,7 +165,7 @@ pub(crate) fn apply_or_restore(
 
 /// Lets each host's own agent check a temporary copy of the new files, and prints the warnings that
 /// are new.
-pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
+pub(crate) fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
     let checked =
         collect_all(edits.iter().filter(|edit| edit.is_change()).map(|Edit { host, after, .. }| {
             session.progress(&format!("{}: checking the new configuration", host.name()));
@@ -191,7 +191,7 @@ pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
 
 /// Warnings about the sites that these edits interrupt. Caddy has one check port for a site, so it
 /// cannot follow the hosts one by one.
-pub fn interruptions(edits: &[Edit]) -> BTreeSet<String> {
+pub(crate) fn interruptions(edits: &[Edit]) -> BTreeSet<String> {
     let mut warnings = BTreeSet::new();
     for edit in edits {
         let has_site =

@@ -112,7 +112,7 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
         return Ok(summary);
     }
 
-    let mut sites = install::run(session, &mut change, backup.as_ref(), operator).await?;
+    let mut sites = Box::pin(install::run(session, &mut change, backup.as_ref(), operator)).await?;
     let Change { inputs, plan, .. } = change;
     sites.extend(kept);
     readiness::check(session, args, &plan, &inputs.findings).await?;

@@ -25,14 +25,14 @@ use crate::{
     },
 };
 
-pub const SPARE_FILE: &str = "record.json";
+pub(crate) const SPARE_FILE: &str = "record.json";
 const DAMAGED_FILE: &str = "record.damaged.json";
 const HOST_PATH: &str = "/var/lib/deployinator/record.json";
 const VERSION: u64 = 1;
 /// Begins the claim of a command that has not finished.
 const OPEN: &str = "open-";
 /// The record as this machine last saved it.
-pub fn spare(session: &Session) -> Result<Option<FleetRecord>, Failure> {
+pub(crate) fn spare(session: &Session) -> Result<Option<FleetRecord>, Failure> {
     let file = session.local.folder.join(SPARE_FILE);
     let text = match fs::read_to_string(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -135,12 +135,12 @@ impl FleetRecord {
 }
 
 /// One command's change of the record.
-pub struct Transaction {
-    pub record: FleetRecord,
+pub(crate) struct Transaction {
+    pub(crate) record: FleetRecord,
     /// The record after the import, before any edit.
     pub(crate) imported: FleetRecord,
     /// The inspected hosts, each with its copy.
-    pub hosts: Vec<Host>,
+    pub(crate) hosts: Vec<Host>,
     /// These keep their copies until they have all their files. With a newer copy, their old files
     /// would count as edits.
     pub(crate) outdated: BTreeSet<HostId>,
@@ -230,14 +230,14 @@ impl Transaction {
     }
 
     /// Whether every host has the record as it is.
-    pub fn is_saved(&self) -> bool {
+    pub(crate) fn is_saved(&self) -> bool {
         let mut current = self.hosts.iter().filter(|host| !self.outdated.contains(&host.name()));
         current.all(|host| host.facts.record == Some(self.record.copy_for(&host.name())))
     }
 
     /// Claims the hosts, so that a colleague's concurrent command stops. Also saves the import,
     /// because this command may delete the files that it came from.
-    pub fn begin(&mut self, session: &Session) -> Result<(), Failure> {
+    pub(crate) fn begin(&mut self, session: &Session) -> Result<(), Failure> {
         for host in self.hosts.iter().filter(|host| !host.is_new()) {
             session.expect_claim(&host.ssh, Some(host.facts.claim.clone()));
         }

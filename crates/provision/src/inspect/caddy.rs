@@ -7,21 +7,21 @@ use std::collections::BTreeMap;
 
 use model::ServiceName;
 
-pub use self::adapted::Adapted;
+pub(crate) use self::adapted::Adapted;
 use super::facts::{decode_hex, version_number};
 use crate::{
     Report,
     record::site::{SITE_PREFIX, Site},
 };
 
-pub const CADDYFILE: &str = "/etc/caddy/Caddyfile";
-pub const SITES_DIR: &str = "/etc/caddy/deployinator";
+pub(crate) const CADDYFILE: &str = "/etc/caddy/Caddyfile";
+pub(crate) const SITES_DIR: &str = "/etc/caddy/deployinator";
 pub(crate) const DEFAULT_PAGE: &str = include_str!("caddy/maintenance.html");
 const IMPORT_LINE: &str = "import /etc/caddy/deployinator/*.caddy";
 
 /// The Caddyfile that `setup` writes when it installs Caddy. If the user has not edited it,
 /// removing the last site also uninstalls Caddy.
-pub const OWN_CADDYFILE: &str = r#"# Written by "deployinator setup --install". You can add your own sites and options.
+pub(crate) const OWN_CADDYFILE: &str = r#"# Written by "deployinator setup --install". You can add your own sites and options.
 {
 	# By default, every local account could change the configuration through localhost:2019.
 	admin unix//run/caddy/admin.sock

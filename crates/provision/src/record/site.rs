@@ -8,7 +8,7 @@ mod hold;
 use model::ServiceName;
 use serde::{Deserialize, Serialize};
 
-pub use self::{features::Features, hold::Hold};
+pub(crate) use self::{features::Features, hold::Hold};
 use crate::options::Domain;
 
 pub(crate) const SITE_PREFIX: &str = "# deployinator-site ";

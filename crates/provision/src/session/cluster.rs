@@ -40,7 +40,7 @@ pub async fn poll<T>(
     let mut reported = Instant::now();
     let attempts = async {
         loop {
-            let reason = match check(&session.client.without_retries()).await {
+            let reason = match Box::pin(check(&session.client.without_retries())).await {
                 Ok(value) => return Ok(value),
                 Err(reason) => reason,
             };

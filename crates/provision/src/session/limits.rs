@@ -114,7 +114,8 @@ pub fn warning(failure: &Failure) -> String {
 impl Session {
     pub async fn remember_limits(&self) {
         let text = |policy: &_| self.frontend.policy_text(policy);
-        if let Err(failure) = remember(&self.local.folder, &self.client, true, text).await {
+        if let Err(failure) = Box::pin(remember(&self.local.folder, &self.client, true, text)).await
+        {
             self.warn_once(&warning(&failure));
         }
     }

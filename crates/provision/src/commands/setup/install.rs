@@ -54,7 +54,7 @@ pub(super) async fn run(
     }
     let record = &change.plan.record;
     let restores_limits = args.restores_record || change.inputs.transaction.has_gone_back();
-    if restores_limits {
+    if args.restores_record || (restores_limits && session.members.is_err()) {
         session.restore_bans(record).await.map_err(incomplete)?;
     }
     grant_secrets(session, hosts, &operator).await?;
