@@ -5,6 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     rc::Rc,
+    thread::LocalKey,
 };
 
 use config::Settings;
@@ -81,7 +82,9 @@ pub fn install_system_files(files: &[(&str, &'static str)]) -> Vec<Request<'stat
 }
 
 /// A host's configuration files, by name.
-#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub struct ConfigFiles(pub BTreeMap<String, String>);
 
 impl ConfigFiles {
@@ -166,7 +169,7 @@ impl ConfigFiles {
 
     /// Every key that is set, by its dotted name, with its value as TOML.
     pub fn keys(&self) -> BTreeMap<String, String> {
-        config::keys(&self.sources())
+        cached(&KEYS, self, || config::keys(&self.sources()))
     }
 
     /// The absolute paths among the values, which may name files that the host needs.
@@ -240,8 +243,10 @@ impl ConfigFiles {
     }
 
     pub fn settings(&self) -> Result<Settings, String> {
-        config::parse(CONFIG_DIR, &self.sources()).map_err(|problems| {
-            problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+        cached(&SETTINGS, self, || {
+            config::parse(CONFIG_DIR, &self.sources()).map_err(|problems| {
+                problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+            })
         })
     }
 }
@@ -288,16 +293,31 @@ pub(crate) fn is_secret(key: &str, value: &str) -> bool {
             .any(|rest| !rest.starts_with(['"', ' ']))
 }
 
-/// A command looks up many keys in the same few files, so each text is parsed once.
+type Cache<K, V> = RefCell<BTreeMap<K, V>>;
+
+// A command asks many questions of the same few files, so each is parsed once.
+thread_local! {
+    static TABLES: Cache<String, Option<Rc<Table>>> = Cache::default();
+    static KEYS: Cache<ConfigFiles, BTreeMap<String, String>> = Cache::default();
+    static SETTINGS: Cache<ConfigFiles, Result<Settings, String>> = Cache::default();
+}
+
+fn cached<K: Ord + ToOwned<Owned: Ord> + ?Sized, V: Clone>(
+    cache: &'static LocalKey<Cache<K::Owned, V>>,
+    key: &K,
+    compute: impl FnOnce() -> V,
+) -> V {
+    cache.with_borrow_mut(|values| match values.get(key) {
+        Some(value) => value.clone(),
+        None => values.entry(key.to_owned()).or_insert_with(compute).clone(),
+    })
+}
+
 pub(crate) fn parse(text: &str) -> Option<Rc<Table>> {
-    thread_local!(static PARSED: RefCell<BTreeMap<String, Rc<Table>>> = RefCell::default());
-    PARSED.with_borrow_mut(|parsed| {
-        if let Some(table) = parsed.get(text) {
-            return Some(table.clone());
-        }
-        let fixed = model::text::fix_line_ends(text);
-        tomldepth::check(&fixed).ok()?;
-        Some(parsed.entry(text.to_owned()).or_insert(Rc::new(fixed.parse().ok()?)).clone())
+    cached(&TABLES, text, || {
+        let text = model::text::fix_line_ends(text);
+        tomldepth::check(&text).ok()?;
+        text.parse().ok().map(Rc::new)
     })
 }
 
