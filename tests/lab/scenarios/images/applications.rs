@@ -53,13 +53,13 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
         let output = remove("Remove an application").await?;
         assert_contains(
             &output,
-            &["last copy of the secrets of blog: TOKEN", "h1 keeps /var/lib/deployinator/data/redis"],
+            &["last copy of the secrets of blog-web: TOKEN", "h1 keeps /var/lib/deployinator/data/redis"],
         )?;
         ensure!(!internet.get(BLOG).is_ok_and(|it| it == "blog 200"));
         ensure!(files_with(user, 0, "blog-marker|blog.example.com")?.is_empty(), "h1 still has the blog");
         ensure!(!files_with(user, 0, "cached-marker")?.is_empty(), "the data is gone");
 
-        let mounted = "/var/lib/deployinator/data/blog";
+        let mounted = "/var/lib/deployinator/data/blog-web";
         user.shell(
             1,
             &format!("mkdir -p {mounted} /srv/shared/uploads; mount --bind /srv/shared {mounted}"),
@@ -74,7 +74,7 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
         for host in 0..2 {
             let remaining = user.shell(
                 host,
-                "set +e; pgrep -af 'services/(blog|redis)|[r]edis-server'; getent passwd blog; true",
+                "set +e; pgrep -af 'services/(blog|redis)|[r]edis-server'; getent passwd blog-web; true",
             )?;
             ensure!(remaining.is_empty(), "{remaining}");
         }
