@@ -51,7 +51,7 @@ pub(super) fn outdated(
     let mut found = FleetRecord { serial: 0, ..record.clone() };
     found.import(hosts);
     let mut lines = vec![format!(
-        "the settings of {} are outdated, as after a restore from a snapshot. Only `deployinator recover` and `deployinator setup` update all of them",
+        "the settings of {} are outdated, as after a restore from a snapshot. `deployinator recover` and `deployinator setup` update them",
         join(names)
     )];
     lines.extend(view::describe(&view::differences(&found, record)));

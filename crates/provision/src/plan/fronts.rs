@@ -12,7 +12,10 @@ use super::{
     ports::check_of,
     sites::FRONT_LIMIT,
 };
-use crate::record::{FleetRecord, SiteRecord, site::Site};
+use crate::{
+    options::Feature,
+    record::{FleetRecord, SiteRecord, site::Site},
+};
 
 impl Planner<'_> {
     pub(super) fn plan_fronts(
@@ -86,6 +89,16 @@ impl Planner<'_> {
             .filter_map(|it| self.stored.site(&it.service));
         let mut warnings: Vec<_> =
             removed.map(|site| format!("{} goes offline", site.options.urls())).collect();
+        for request in self
+            .sites
+            .iter()
+            .filter(|it| it.options.features.disable.contains(&Feature::Directives))
+        {
+            let service = &request.service;
+            if self.stored.site(service).is_some_and(|site| site.active_directives().is_some()) {
+                warnings.push(format!("the directives of {service} are deleted, with any password or other limit on access"));
+            }
+        }
         for front in fronts {
             for site in &front.sites {
                 if let Some(directive) = front.added_directive(site) {

@@ -89,7 +89,9 @@ impl FleetFile {
             (["service", name, "policy", ..], _) => {
                 let is_named = policy::NAMED.contains(&key[3].as_str());
                 let subject = dotted(if is_named { &key[..length.max(5)] } else { key });
-                (subject, format!("policy set FILE --service {name}"))
+                return Some(format!(
+                    "{subject}: delete it from the output of `deployinator policy show {name}`, and set that whole policy"
+                ));
             }
             // A file need not say where things run.
             (

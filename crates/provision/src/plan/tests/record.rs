@@ -332,7 +332,11 @@ fn removed_site_and_overwritten_edit_are_announced() {
     let mut fleet = Fleet::from_file(FILE);
     let warnings =
         |fleet: &Fleet, options| fleet.whole_plan(options).unwrap().warnings_to_confirm.concat();
-    assert_eq!(warnings(&fleet, "h1 --service web --disable compress,directives"), "");
+    assert_eq!(warnings(&fleet, "h1 --service web --disable compress"), "");
+    assert_eq!(
+        warnings(&fleet, "h1 --service web --disable directives"),
+        "the directives of web are deleted, with any password or other limit on access"
+    );
     assert!(warnings(&fleet, "h1 --service web --no-domain").contains("goes offline"));
 
     let site = fleet.hosts[0].facts.caddy.files.get_mut("web.caddy").unwrap();
