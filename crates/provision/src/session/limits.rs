@@ -106,7 +106,7 @@ pub fn forget(folder: &Path, ban: &Ban) -> Result<(), Failure> {
 /// The warning if [`remember`] fails after a change.
 pub fn warning(failure: &Failure) -> String {
     format!(
-        "this machine has not saved the bans and policies for `recover`: {}. To repeat that: `deployinator ban list`",
+        "this machine has not saved the bans and policies for a recovery: {}. To repeat that: `deployinator ban list`",
         failure.text
     )
 }
@@ -153,7 +153,7 @@ impl Session {
             missing.retain(|seen| current.iter().all(|it| subject(it).as_ref() != Some(&seen.ban)));
         }
         let lines = missing.iter().map(|SeenBan { ban, .. }| {
-            format!("the cluster lacks the ban of {ban}. Unless a colleague has lifted it, repeat it with `deployinator ban add`")
+            format!("the cluster lacks the ban of {ban}. Unless a colleague has lifted it, add it again: `deployinator ban add --help`")
         });
         Ok(lines.collect())
     }

@@ -56,69 +56,69 @@ impl FleetFile {
     /// The file lacks the first `length` parts of the key.
     fn removal(&self, key: &Key, length: usize) -> Option<String> {
         let setting = on_hosts(key);
-        let (subject, command) = match (&parts(key)[..], length) {
-            (["service", name, ..], ..=2) => (format!("service {name}"), format!("remove {name}")),
-            (["host", name, ..], 2) => (format!("host {name}"), format!("hosts uninstall {name}")),
-            (["service", name, "site", ..], 3) => {
-                (format!("the site of {name}"), format!("setup --service {name} --no-domain"))
+        let subject = dotted(key);
+        Some(match (&parts(key)[..], length) {
+            (["service", name, ..], ..=2) => {
+                format!("service {name}: `deployinator remove {name}`")
+            }
+            (["host", name, ..], 2) => {
+                format!("host {name}: `deployinator hosts uninstall {name}`")
             }
             (["service", name, "hosts", host], 4) => {
-                (format!("{name} on {host}"), format!("remove {name} --host {host}"))
+                format!("{name} on {host}: `deployinator remove {name} --host {host}`")
             }
-            (["service", name, "site", "fronts", host], 5) => {
-                (format!("front host {host}"), format!("setup --service {name} --no-front {host}"))
+            (["service", name, "site", ..], 3) => {
+                format!("the site of {name}: `deployinator setup --service {name} --no-domain`")
             }
-            (["service", name, "site", "domains", domain], 5) => {
-                let site =
-                    self.services.get(&name.parse::<model::ServiceName>().ok()?)?.site.as_ref()?;
-                let domains = join(&site.domains).replace(' ', "");
-                (format!("domain {domain}"), format!("setup --service {name} --domain {domains}"))
+            (["service", name, "site", rest @ ..], _) => {
+                return self.site_removal(name, rest, length == key.len());
             }
-            (
-                [
-                    "service",
-                    name,
-                    "site",
-                    option @ ("directives" | "hold" | "redirect" | "trusted_proxy"),
-                ],
-                _,
-            ) => (
-                dotted(key),
-                format!("setup --service {name} --disable {}", option.replace('_', "-")),
-            ),
-            (["service", name, "policy", ..], _) => {
-                let is_named = policy::NAMED.contains(&key[3].as_str());
-                let subject = dotted(if is_named { &key[..length.max(5)] } else { key });
-                return Some(format!(
+            (["service", name, "policy", kind, ..], _) => {
+                let subject =
+                    dotted(if policy::NAMED.contains(kind) { &key[..length.max(5)] } else { key });
+                format!(
                     "{subject}: delete it from the output of `deployinator policy show {name}`, and set that whole policy"
-                ));
+                )
             }
             // A file need not say where things run.
-            (
-                ["serial"]
-                | ["host", _, "ssh" | "address" | "agent_port"]
-                | [.., "hosts" | "fronts", _],
-                _,
-            ) => return None,
+            (["serial"] | ["host", _, "ssh" | "address" | "agent_port"] | [.., "hosts", _], _) => {
+                return None;
+            }
+            (["host", name, "files", file], _) => {
+                format!("file {file}: `deployinator hosts configure {file} --remove --host {name}`")
+            }
+            (["service", name, "files", file], _) => format!(
+                "file {file}: `deployinator hosts configure {file} --remove --service {name}`"
+            ),
+            (["files", file], _) => {
+                format!("file {file}: `deployinator hosts configure {file} --remove`")
+            }
             _ => match parts(&setting)[..] {
-                ["files", file] => {
-                    let filter = if key.len() > 2 {
-                        format!(" --{} {}", key[0], key[1])
-                    } else {
-                        String::new()
-                    };
-                    (format!("file {file}"), format!("hosts configure {file} --remove{filter}"))
-                }
                 ["people", name, ..] if length < key.len() => {
-                    (format!("person {name}"), format!("people remove {name} --reason WHY"))
+                    format!("person {name}: `deployinator people remove {name} --reason WHY`")
                 }
-                _ if setting != *key => {
-                    (dotted(key), format!("setup --unset '{}'", dotted(&setting)))
-                }
-                _ => return Some(format!("{}: state another value", dotted(key))),
+                _ if setting == *key => format!("{subject}: state another value"),
+                _ => format!("{subject}: `deployinator setup --unset '{}'`", dotted(&setting)),
             },
+        })
+    }
+
+    /// `has_list` says that the file states other domains or front hosts.
+    fn site_removal(&self, name: &str, key: &[&str], has_list: bool) -> Option<String> {
+        let remedy = match key {
+            ["fronts", _] if !has_list => return None,
+            ["fronts", host] => format!("`deployinator setup --service {name} --no-front {host}`"),
+            ["domains", _] if has_list => {
+                let service = self.services.get(&name.parse::<model::ServiceName>().ok()?)?;
+                let domains = join(&service.site.as_ref()?.domains).replace(' ', "");
+                format!("`deployinator setup --service {name} --domain {domains}`")
+            }
+            ["directives"] => format!("`deployinator setup --service {name} --disable directives`"),
+            ["hold"] => format!("`deployinator setup --service {name} --disable hold`"),
+            ["redirect" | "trusted_proxy"] => "state an empty list".to_owned(),
+            _ => "state another value".to_owned(),
         };
-        Some(format!("{subject}: `deployinator {command}`"))
+        Some(format!("service.{name}.site.{}: {remedy}", key.join(" ")))
     }
 }
 

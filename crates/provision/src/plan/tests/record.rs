@@ -115,7 +115,7 @@ fn each_deleted_entry_is_named() {
         ("settings.people.bob.role = \"viewer\"", "people remove bob"),
         (", settings.agent.zone = \"b\"", "--unset 'agent.zone'"),
         ("files = [\"private.toml\"]", "private.toml --remove"),
-        ("trusted_proxy = ['cloudflare'],", "--disable trusted-proxy"),
+        ("trusted_proxy = ['cloudflare'],", "site.trusted_proxy: state an empty list"),
         ("compress = false,", "service.web.site.compress"),
         ("soak = '17s'", "service.blog.policy.soak"),
         (", self_approval = true", "gate.review.self_approval"),
