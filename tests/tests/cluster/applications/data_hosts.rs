@@ -72,6 +72,7 @@ async fn data_on_several_hosts_is_refused() -> Result<()> {
     let mut fixture = start().await?;
     fixture.fleet.start(1)?;
     wait_for_output(&fixture, "status web --details", "h2").await?;
+    run_ok(&fixture, &[0], &push_command(&fixture, &["web"], "")?).await?;
 
     let push = push_command(&fixture, &["web"], EXCLUSIVE)?;
     let refusal = expect_exit(&fixture, &[], 0, &push, (5, "remove web --host")).await?;
