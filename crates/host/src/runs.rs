@@ -68,6 +68,8 @@ pub enum RunError {
         "this host is drained, and has not heard from the leader whether its release may still run"
     )]
     FloorUnknown,
+    #[error("this host's disk is from before it got the service's data")]
+    OldData,
     /// Too many commands are running.
     #[error("{MAX_RUNNING} commands of the service are running on this host, which is the limit")]
     TooMany,
@@ -97,7 +99,7 @@ pub async fn start(
     let Command { id, argv, by, mode, term, modes, utf8, log_limit_bytes, open_files } = command;
     let (program, arguments) = argv.split_first().ok_or(RunError::Empty)?;
     let state_dir = &world.context.directories.state;
-    let ledger = ledger::load(&ledger::service_dir(state_dir, service))?;
+    let ledger = current_ledger(world, service)?;
     let release = choose_release(&ledger, &world.context.assignments.borrow(), service)?;
     let root = world.store.verify(&release.id).await?;
     let fence = ledger
@@ -129,6 +131,17 @@ pub async fn start(
     let request = Request { launch, mode, log_limit_bytes, open_files };
     let attachment = run.start(&own_program::keeper(), info, &request, &modes).await?;
     Ok((run, attachment))
+}
+
+/// P27: fails on a restored data host, also before the fleet has made it stand by.
+fn current_ledger(world: &World, service: &ServiceName) -> Result<Ledger, RunError> {
+    // The ledger is read second, so that it has any receipt that the fleet has just recorded.
+    let assignment = world.context.assignments.borrow().clone();
+    let ledger = ledger::load(&ledger::service_dir(&world.context.directories.state, service))?;
+    if assignment.services.get(service).is_some_and(|it| it.lacks_data(&ledger)) {
+        return Err(RunError::OldData);
+    }
+    Ok(ledger)
 }
 
 /// Chooses the serving release. During a rollout with downtime no release is serving, so the

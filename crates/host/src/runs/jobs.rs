@@ -60,6 +60,7 @@ impl PreparedJob {
             Some(release.jobs(service).position(|job| job.name == reported.job))
         })?;
 
+        super::current_ledger(world, service)?;
         // Unlike `verify`, this checks the signatures.
         if !world.store.staged().await?.contains(&release.id) {
             let why = "this host does not have it, or does not accept its signatures";

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Incarnation, JobName, Policy, Release, ReleaseId, Revision, ServiceName,
     fleet::{
-        Assignment, ChannelState, DataHost, Edits, Fleet, Floor, Freeze, JobLinks, Milestone,
-        Operator, Service, since,
+        Assignment, ChannelState, DataHost, DataReceipt, Edits, Fleet, Floor, Freeze, JobLinks,
+        Milestone, Operator, Service, since,
     },
     host::{Ledger, Phase},
     policy::MigratePer,
@@ -83,6 +83,8 @@ pub struct Safeguards {
     pub folder_lists: BTreeSet<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_host: Option<DataHost>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_receipt: Option<DataReceipt>,
 }
 
 /// A summary as a host saves it.

@@ -107,6 +107,7 @@ impl Summary {
             revoked,
             folder_lists: _,
             data_host,
+            data_receipt: _,
         } = safeguards;
         let logged = &log.safeguards;
 
@@ -358,6 +359,7 @@ impl ServiceContext<'_> {
             let data_host = &claim.checkpoint.summary.safeguards.data_host;
             if chosen.is_none() && *data_host > self.service.data_host {
                 self.service.data_host.clone_from(data_host);
+                self.service.data_receipt = claim.checkpoint.summary.safeguards.data_receipt;
             }
 
             let host_service = self.host_mut(&host)?;

@@ -1,13 +1,13 @@
 //! P27: detects a data host that was restored from a snapshot older than its data (fleet level 7).
 //!
-//! A new data host writes a *receipt* to its ledger, and the fleet keeps a copy. A disk that lacks
-//! the receipt has empty or obsolete folders.
+//! A new data host writes a *receipt* to its ledger, and the fleet keeps a copy, also in the
+//! checkpoints. A disk that lacks the receipt has empty or obsolete folders.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Fence, HostId, Timestamp,
-    fleet::{HostService, Service, context::ServiceContext, since},
+    fleet::{HostService, Service, ServiceAssignment, context::ServiceContext, since},
     host::Ledger,
 };
 
@@ -30,12 +30,21 @@ pub enum ReceiptState {
 
 impl DataReceipt {
     pub(crate) fn is_missing_from(self, ledger: &Ledger) -> bool {
-        // With a later receipt, the assignment is outdated.
-        let has_receipt =
-            ledger.data_receipt.is_some_and(|own| own == self || own.since > self.since);
-        // A snapshot from fleet level 6 has no receipt.
-        let has_later_grant = ledger.fence >= Some(self.since);
-        !has_receipt && !has_later_grant
+        match ledger.data_receipt {
+            Some(own) if own == self => false,
+            // With a later receipt, the assignment is outdated.
+            Some(own) if own.since != self.since => own.since < self.since,
+            // A snapshot from fleet level 6 has no receipt, but a grant from after the move.
+            _ => ledger.fence < Some(self.since),
+        }
+    }
+}
+
+impl ServiceAssignment {
+    /// Whether the fleet takes this host for the data host, but its disk is older than the data.
+    #[must_use]
+    pub fn lacks_data(&self, ledger: &Ledger) -> bool {
+        matches!(self.data_receipt, Some(ReceiptState::Recorded(it)) if it.is_missing_from(ledger))
     }
 }
 
@@ -51,7 +60,7 @@ impl HostService {
         }
 
         let since = service.data_host.as_ref()?.since;
-        Some(match self.data_receipt {
+        Some(match service.data_receipt {
             Some(receipt) if receipt.since == since => ReceiptState::Recorded(receipt),
             _ => ReceiptState::Awaited { since },
         })
@@ -64,10 +73,9 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn on_data_received(&mut self, host: &HostId, receipt: DataReceipt) {
-        if self.receipt_state(host) == Some(ReceiptState::Awaited { since: receipt.since })
-            && let Ok(record) = self.host_mut(host)
-        {
-            record.data_receipt = Some(receipt);
+        if self.receipt_state(host) == Some(ReceiptState::Awaited { since: receipt.since }) {
+            self.service.data_receipt = Some(receipt);
+            self.touch();
         }
     }
 

@@ -134,8 +134,6 @@ pub struct HostService {
     /// P27: the service has a data host, and this is not it.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub stands_by: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub data_receipt: Option<data_receipt::DataReceipt>,
 }
 
 impl HostService {
@@ -172,7 +170,6 @@ impl HostService {
             secrets: StoredSecrets::default(),
             disk: None,
             stands_by: false,
-            data_receipt: None,
         }
     }
 

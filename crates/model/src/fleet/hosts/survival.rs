@@ -19,7 +19,6 @@ impl HostService {
             overlap: _,
             system: _,
             secrets: _,
-            data_receipt: _,
             // A host must not exclude itself from the comparison of disks. `status` names the loss.
             excluded: _,
             // These only limit retries, so the host gets a few more.

@@ -163,6 +163,11 @@ impl ServiceContext<'_> {
                 self.service.derive_former_owner();
             }
         }
+        // The host deletes its ledger, and with it the receipt of the data that it keeps.
+        if !request.deletes_data && self.service.data_host().is_some_and(|it| is_selected(&it)) {
+            self.service.data_receipt = None;
+        }
+
         let removal = Removal {
             id: self.writer.revision,
             deletes_data: request.deletes_data,

@@ -42,6 +42,7 @@ pub struct Service {
     pub(super) overlaps: Overlaps,
     pub(super) trail: Trail,
     pub(super) data_host: Option<DataHost>,
+    pub(super) data_receipt: Option<super::DataReceipt>,
     /// Set from the service's adoption until its first rollout.
     pub adoption: Option<Arc<Adoption>>,
     /// For `@system`: the fleet level that an operator has allowed, even though the systems that

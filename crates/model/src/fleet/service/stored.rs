@@ -88,6 +88,8 @@ pub struct StoredService {
     pub job_links: BTreeMap<JobName, JobLinks>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub data_host: Option<DataHost>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub data_receipt: Option<crate::fleet::DataReceipt>,
 }
 
 /// Maps each private field of a part to its field in [`StoredService`].
@@ -119,6 +121,7 @@ impl From<StoredService> for Service {
             policy: stored.policy,
             trail: stored.trail,
             data_host: stored.data_host,
+            data_receipt: stored.data_receipt,
             secrets: stored.secrets,
             adoption: stored.adoption,
             allowed_level: stored.allowed_level,
@@ -132,6 +135,7 @@ impl From<Service> for StoredService {
         let mut stored =
             Self { changed, policy, secrets, adoption, trail, allowed_level, ..Self::default() };
         stored.data_host = service.data_host;
+        stored.data_receipt = service.data_receipt;
         service.rollouts.store(&mut stored);
         service.releases.store(&mut stored);
         service.database.store(&mut stored);

@@ -34,6 +34,7 @@ impl Service {
             presence,
             overlaps,
             data_host,
+            data_receipt,
             // The parts below already have what was adopted.
             adoption: _,
             // A new cluster takes its level from the hosts.
@@ -54,6 +55,7 @@ impl Service {
         overlaps.checkpoint();
         trail.checkpoint(&mut summary);
         summary.safeguards.data_host.clone_from(data_host);
+        summary.safeguards.data_receipt = *data_receipt;
         summary
     }
 
@@ -71,6 +73,7 @@ impl Service {
             presence,
             overlaps,
             data_host,
+            data_receipt,
             adoption,
             allowed_level: _,
             trail,
@@ -92,6 +95,7 @@ impl Service {
         trail.adopt(summary);
         if before.is_none_or(|before| before.safeguards.data_host == *data_host) {
             data_host.clone_from(&summary.safeguards.data_host);
+            *data_receipt = summary.safeguards.data_receipt;
         }
     }
 
@@ -109,6 +113,7 @@ impl Service {
             presence,
             overlaps,
             data_host,
+            data_receipt,
             adoption: _,
             allowed_level: _,
             trail: _,
@@ -128,6 +133,7 @@ impl Service {
         let is_freed = merge.is_newer && !merge.is_partial && adopted.data_host.is_none();
         if is_freed || adopted.data_host > *data_host {
             data_host.clone_from(&adopted.data_host);
+            *data_receipt = adopted.data_receipt;
         }
     }
 
@@ -146,6 +152,7 @@ impl Service {
             presence,
             overlaps,
             data_host,
+            data_receipt,
             adoption,
             allowed_level: _,
             trail: _,
@@ -159,6 +166,7 @@ impl Service {
         presence.remove(owner, by);
         overlaps.remove();
         *data_host = None;
+        *data_receipt = None;
         *adoption = None;
     }
 }

@@ -270,6 +270,7 @@ fn not_started(service: &ServiceName, error: &RunError) -> Status {
     let hint = match error {
         RunError::NoRelease => "push a release first, or choose another host with --host".into(),
         RunError::BelowFloor | RunError::FloorUnknown => "choose another host with --host, or admit this one".into(),
+        RunError::OldData => format!("see where the data is: `deployinator status {service}`"),
         RunError::TooMany => format!("wait, or stop one of them: `deployinator runs list --service {service}`"),
         RunError::Start(error) if error.kind() == std::io::ErrorKind::StorageFull => "free disk space on that host".into(),
         RunError::Empty | RunError::Start(_) => "name a program in the service's PATH, or a path relative to the release; for shell syntax, use sh -c. If the program is not the cause, run `deployinatord check` on that host".into(),

@@ -5,7 +5,7 @@ use super::{
     recovery::recover,
     *,
 };
-use crate::fleet::{LEVEL_6, LEVEL_7};
+use crate::fleet::{DataReceipt, LEVEL_6, LEVEL_7, ReceiptState};
 
 fn with_data(id: &str, mode: &str) -> Release {
     let keys = serde_json::json!({ "data": format!("{mode:?}") });
@@ -244,5 +244,37 @@ fn move_survives_an_older_backup_with_either_choice() {
         }
         assert_eq!(choose(&mut fixture, choice), Reply::Done);
         assert_eq!(fixture.submit(WEB, push(plain_release("c"))), "h2 c");
+    }
+}
+
+fn receipt_state(fixture: &Fixture, host: u32) -> ReceiptState {
+    let assignment = fixture.harness.fleet.assignment(&h(host));
+    assignment.services[&name(WEB)].data_receipt.unwrap()
+}
+
+fn confirm_receipt(fixture: &mut Fixture, host: u32) -> DataReceipt {
+    let ReceiptState::Awaited { since } = receipt_state(fixture, host) else { panic!("recorded") };
+    let receipt = DataReceipt { since, written: crate::Timestamp(1) };
+    fixture.report(host, Report::DataReceived(receipt));
+    receipt
+}
+
+#[test]
+fn receipt_outlasts_the_log_and_the_hosts_membership() {
+    for loses_log in [false, true] {
+        let mut fixture = standby();
+        move_to_h2(&mut fixture);
+        let receipt = confirm_receipt(&mut fixture, 2);
+        if loses_log {
+            lose_log(&mut fixture);
+        } else {
+            remove(&mut fixture, 2);
+            fixture.enrol(2, WEB, false);
+        }
+        assert_eq!(receipt_state(&fixture, 2), ReceiptState::Recorded(receipt));
+
+        fixture.report(2, Report::DataMissing(receipt));
+        assert_eq!(fixture.run(), "h2 stops");
+        fixture.assert_held("data_host_lost");
     }
 }
