@@ -62,7 +62,12 @@ pub(super) async fn run(context: &mut Context, args: &Remove) -> Result<u8, Fail
     }
     let work = Box::pin(execute(context, &plan, managed.as_mut()));
     let done = until_interrupted(work, scratch::interrupted()).await?;
-    context.finish(&done)
+    context.printer.done(&done);
+    // This comes last, because a failure must not leave the service's secrets on the hosts.
+    if let Some(managed) = &managed {
+        managed.verify_other_sites().await?;
+    }
+    Ok(0)
 }
 
 async fn execute(

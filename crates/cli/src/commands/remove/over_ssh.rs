@@ -19,7 +19,6 @@ use crate::{
         },
     },
     failure::Failure,
-    render::warn,
 };
 
 pub(super) struct ManagedHosts {
@@ -157,12 +156,14 @@ impl ManagedHosts {
             wait::until(context, host.as_str(), timeout, loading).await?;
         }
 
-        self.change.finish(&mut self.session).await?;
-        // Failing over a certificate would leave the service's secrets on the hosts.
-        if let Err(failure) = self.change.verify(&self.session).await {
-            warn(&failure.text);
-        }
-        Ok(())
+        self.change.finish(&mut self.session).await
+    }
+
+    pub(super) async fn verify_other_sites(&self) -> Result<(), Failure> {
+        self.change.verify(&self.session).await.map(drop).map_err(|failure| {
+            let text = format!("the removal is complete, but: {}", failure.text);
+            Failure::new(api::Exit::Failed, text, Some("repair the sites: `deployinator setup`"))
+        })
     }
 
     /// Deletes unused accounts, and returns a line for each account or path that is kept. An
