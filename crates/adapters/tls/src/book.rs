@@ -104,6 +104,13 @@ impl Book {
         Self { file: file.to_owned(), state: Mutex::new(state), writing: Mutex::default() }
     }
 
+    /// The file of a new host, which enforces these bans from its first connection on.
+    #[must_use]
+    pub fn file_with_bans(fleet: &str, bans: BTreeSet<Ban>) -> String {
+        serde_json::json!(BookState { fleet: fleet.into(), bans, ..BookState::default() })
+            .to_string()
+    }
+
     /// Looks up an unexpired key. A host's key is valid only from its recorded address.
     #[must_use]
     pub fn get(&self, key: KeyId, peer_ip: IpAddr) -> Option<Entry> {

@@ -5,6 +5,7 @@
 //! and older command lines leave them alone.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::ErrorKind,
     path::{Path, PathBuf},
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::cluster;
 use crate::{
-    Session,
+    Edit, Request, Session,
     apply::certificates,
     edit::fleet_file::policy,
     import::store::SPARE_FILE,
@@ -158,23 +159,53 @@ impl Session {
         Ok(lines.collect())
     }
 
-    /// Adds the remembered bans that the cluster lacks. A colleague may have lifted one, so it
-    /// never bans the user or a host of the `record`.
+    /// A colleague may have lifted a ban, so none may hit the user or a host of the `record`.
+    fn may_restore(&self, ban: &Ban, record: &FleetRecord) -> bool {
+        let tls = self.local.saved_fleet().ok().and_then(|it| it.tls).unwrap_or_default();
+        let locks_out = match ban {
+            Ban::Person(name) => name == self.local.own_admin().as_str(),
+            Ban::Host(name) => record.host(name).is_some(),
+            Ban::Key(key) => {
+                certificates::stored_key(Path::new(&tls)).is_some_and(|it| it.id() == *key)
+            }
+        };
+        if locks_out {
+            self.warn_once(&format!(
+                "the ban of {ban} is not restored, because it would lock out you or a current host"
+            ));
+        }
+        !locks_out
+    }
+
+    /// Gives the bans to the host of a rebuild before its agent starts, and grants the roles.
+    pub(crate) fn seed_bans(
+        &self,
+        edit: &Edit,
+        record: &FleetRecord,
+        mut all: BTreeSet<Ban>,
+    ) -> Result<(), Failure> {
+        all.extend(bans(&self.local.folder)?.into_iter().map(|seen| seen.ban));
+        all.retain(|ban| self.may_restore(ban, record));
+        if all.is_empty() || edit.host.facts.has_state {
+            return Ok(());
+        }
+
+        let state = edit.after.state_dir();
+        let book = tls::Book::file_with_bans(edit.settings.cluster.name.as_str(), all);
+        let requests = [
+            Request::MakeFolder(state.clone(), 0o711),
+            Request::MakeFolder(format!("{state}/tls"), 0o700),
+            Request::private(format!("{state}/tls/keys.json"), &book),
+        ];
+        self.run(&edit.host.ssh, "write the bans", &requests)?;
+        Ok(())
+    }
+
+    /// Adds the remembered bans that the cluster lacks.
     pub(crate) async fn restore_bans(&self, record: &FleetRecord) -> Result<(), Failure> {
         let admin = self.local.own_admin();
-        let own_key =
-            self.local.saved_fleet()?.tls.and_then(|it| certificates::stored_key(Path::new(&it)));
-        for SeenBan { ban, reason, .. } in bans(&self.local.folder)? {
-            let is_needed = match &ban {
-                Ban::Person(name) => name == admin.as_str(),
-                Ban::Host(name) => record.host(name).is_some(),
-                Ban::Key(key) => own_key.is_some_and(|own| own.id() == *key),
-            };
-            if is_needed {
-                self.warn(&format!("the ban of {ban} is not restored, because it would lock out you or a current host"));
-                continue;
-            }
-
+        let seen = bans(&self.local.folder)?.into_iter();
+        for SeenBan { ban, reason, .. } in seen.filter(|it| self.may_restore(&it.ban, record)) {
             self.progress(&format!("keeping the ban of {ban}"));
             let by = Some(Operator::new(admin.as_str(), reason).into());
             let request = v1::BanRequest { subject: Some(ban.clone().into()), by };

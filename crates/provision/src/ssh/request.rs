@@ -31,6 +31,8 @@ pub enum Request<'a> {
         mode: u32,
         content: &'a [u8],
     },
+    /// Creates a folder with this mode, unless it exists.
+    MakeFolder(String, u32),
     Remove(String),
     /// Leaves this command's mark on the host.
     Claim(&'a str),
@@ -137,6 +139,11 @@ pub enum Action {
 }
 
 impl<'a> Request<'a> {
+    /// Writes a file that only root can read.
+    pub(crate) fn private(path: String, text: &'a str) -> Self {
+        Self::Write { path, mode: atomicfile::PRIVATE, content: text.as_bytes() }
+    }
+
     /// The requests that change the files of `folder` from `from` to `to`. Both map a file's name
     /// to its text.
     pub(crate) fn replace_files(
@@ -185,6 +192,7 @@ impl<'a> Request<'a> {
             Self::SetLogAside(folder) => line("set-log-aside", folder),
             Self::FindFile(path) => line("find-file", path),
             Self::Write { path, .. } => line("write", path),
+            Self::MakeFolder(path, mode) => line("make-folder", &format!("{mode:o} {path}")),
             Self::Remove(path) => line("remove", path),
             Self::Schedule(Action::ReloadAgent) => line("schedule", "reload"),
             Self::Schedule(Action::RestartAgent) => line("schedule", "restart"),

@@ -31,6 +31,10 @@ pub(super) async fn run(
 ) -> Result<Vec<String>, Failure> {
     let operator = Operator::new(operator.to_owned(), "setup");
     change.begin(session).await?;
+    if change.inputs.args.restores_record {
+        let bans = backup.map(|it| it.bans.clone()).unwrap_or_default();
+        session.seed_bans(&change.edits[0], &change.plan.record, bans).map_err(incomplete)?;
+    }
     let features = change.write(session, true).map_err(incomplete)?;
 
     let args = &change.inputs.args;

@@ -242,6 +242,7 @@ while read -r request argument; do
         reset-damaged-log) if deployinatord reset-cluster --state-dir "$argument" 2> /dev/null; then report reset; fi ;;
         set-log-aside) set_log_aside "$argument" ;;
         find-file) [ ! -f "$argument" ] || report found "$argument" ;;
+        make-folder) [ -d "${argument#* }" ] || install -d -m "${argument%% *}" "${argument#* }" ;;
         remove) rm -f "$argument" ;;
         schedule) touch "$pending.$argument" ;;
         expect-claim) expect_claim "$argument" ;;

@@ -9,7 +9,10 @@ use std::{
 };
 
 use api::{Exit, Failure, Operation, v1};
-use model::{HostId, fleet::Operator};
+use model::{
+    HostId,
+    fleet::{Ban, Keyring, Operator},
+};
 use serde::{Deserialize, de::IgnoredAny};
 
 use crate::{Session, session::cluster};
@@ -18,6 +21,7 @@ use crate::{Session, session::cluster};
 pub(crate) struct Backup {
     content: Vec<u8>,
     pub(crate) taken_at_ms: u64,
+    pub(crate) bans: BTreeSet<Ban>,
     voters: BTreeSet<String>,
     non_voters: BTreeSet<String>,
 }
@@ -41,6 +45,8 @@ struct Voter {
 #[derive(Deserialize)]
 struct State {
     hosts: BTreeMap<String, IgnoredAny>,
+    #[serde(default)]
+    keyring: Keyring,
 }
 
 impl Backup {
@@ -71,7 +77,8 @@ impl Backup {
             .filter_map(|it| Some(it.node.rsplit_once('.')?.0.to_owned()))
             .collect();
         let non_voters = state.hosts.into_keys().filter(|name| !voters.contains(name)).collect();
-        Ok(Self { content, taken_at_ms: header.taken_at, voters, non_voters })
+        let bans = state.keyring.bans().keys().cloned().collect();
+        Ok(Self { content, bans, taken_at_ms: header.taken_at, voters, non_voters })
     }
 
     /// Replaces the new, empty cluster, unless an interrupted run has done so. Removes the backup's
