@@ -70,6 +70,8 @@ impl Notice {
     pub const RETURNED: &str = "was removed as lost, but is running";
     /// The prefix of a notice about a site whose front hosts forward to no running host.
     pub const NO_VISITORS: &str = "gets no visitors";
+    /// The prefix of a notice about a host that has missed a change of roles or directives.
+    pub const OLD_SETTINGS: &str = "has outdated roles or sites";
 
     /// Whether this notice makes `status --check` fail.
     #[must_use]
@@ -80,6 +82,7 @@ impl Notice {
             Self::LAGGING,
             Self::RETURNED,
             Self::NO_VISITORS,
+            Self::OLD_SETTINGS,
         ];
         prefixes.iter().any(|prefix| self.text.starts_with(prefix))
     }

@@ -1,9 +1,13 @@
 //! Reads the front hosts of each site from this host's copy of the record of `setup`.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use api::v1::{RecordedFront, RecordedSites};
 use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+
+/// A command saves the record on one host after another.
+const SETTLE_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
 struct File {
@@ -24,17 +28,23 @@ struct Service {
 #[derive(Deserialize)]
 struct Site {
     fronts: Vec<String>,
+    directives: Option<String>,
 }
 
 /// Returns `None` if the host has no usable copy.
 pub(super) fn read(state_dir: &Path) -> Option<RecordedSites> {
-    let bytes = std::fs::read(state_dir.join("record.json")).ok()?;
-    let File { record } = serde_json::from_slice(&bytes).ok()?;
+    let path = state_dir.join("record.json");
+    let File { record } = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
+    let age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
 
     let mut fronts = Vec::new();
     for (name, service) in record.services {
-        let hosts = service.site.into_iter().flat_map(|site| site.fronts);
-        fronts.extend(hosts.map(|host| RecordedFront { service: name.clone(), host }));
+        let Some(site) = service.site else { continue };
+        let digest = site.directives.and_then(|text| Sha256::digest(text).first_chunk().copied());
+        let directives = digest.map_or(0, u32::from_be_bytes);
+        for host in site.fronts {
+            fronts.push(RecordedFront { service: name.clone(), host, directives });
+        }
     }
-    Some(RecordedSites { serial: record.serial, fronts })
+    Some(RecordedSites { serial: record.serial, fronts, settled: age > SETTLE_TIME })
 }

@@ -35,7 +35,10 @@ pub(super) fn notice(fleet: &Fleet, view: &LeaderView, name: &ServiceName) -> Op
         let profile = view.profiles.0.get(host)?;
         let fronts = addresses(fleet, host, name, &profile.site_fronts);
         // Older agents report no front hosts.
-        if fronts.is_empty() || profile.recorded_sites.as_ref() == Some(newest) {
+        let copy = profile.recorded_sites.as_ref();
+        if fronts.is_empty()
+            || copy.is_some_and(|it| it.serial == newest.serial && it.fronts == newest.fronts)
+        {
             return None;
         }
         running.push(host.to_string());

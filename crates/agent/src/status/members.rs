@@ -1,4 +1,4 @@
-//! Notices about hosts that are up, but do not follow the log.
+//! Notices about hosts that are up, but do not follow the log or the record.
 
 use std::time::Duration;
 
@@ -32,5 +32,14 @@ pub(super) fn notices(fleet: &Fleet, view: &LeaderView) -> Vec<Notice> {
             notices.push(Notice { hosts: vec![host.to_string()], text });
         }
     }
+
+    let reachable = fleet
+        .hosts
+        .iter()
+        .filter(|(host, it)| it.departed.is_none() && !view.silent.contains_key(*host));
+    notices.extend(super::old_settings::notice(reachable.filter_map(|(host, _)| {
+        let profile = view.profiles.0.get(host)?;
+        Some((host, profile.roles.as_str(), profile.recorded_sites.as_ref()?))
+    })));
     notices
 }

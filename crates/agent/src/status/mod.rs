@@ -11,6 +11,7 @@ mod image_advice;
 pub(crate) mod jobs;
 mod last_push;
 mod members;
+mod old_settings;
 pub(crate) mod outcome;
 mod removals;
 pub(crate) mod response;

@@ -162,7 +162,8 @@ impl ManagedHosts {
     pub(super) async fn verify_other_sites(&self) -> Result<(), Failure> {
         self.change.verify(&self.session).await.map(drop).map_err(|failure| {
             let text = format!("the removal is complete, but: {}", failure.text);
-            Failure::new(api::Exit::Failed, text, Some("repair the sites: `deployinator setup`"))
+            let next = "repair that site: `deployinator setup`, which names the next step";
+            Failure::new(api::Exit::Failed, text, Some(next))
         })
     }
 
