@@ -32,6 +32,22 @@ impl Failure {
     pub fn new(exit: Exit, text: impl Into<String>, next: Option<&str>) -> Self {
         Self { exit, text: text.into(), next: next.map(str::to_owned) }
     }
+
+    pub fn rejected(text: impl Into<String>, next: &str) -> Self {
+        Self::new(Exit::Rejected, text, Some(next))
+    }
+
+    pub fn usage(text: impl Into<String>, next: &str) -> Self {
+        Self::new(Exit::Usage, text, Some(next))
+    }
+
+    pub fn failed(text: impl Into<String>, next: &str) -> Self {
+        Self::new(Exit::Failed, text, Some(next))
+    }
+
+    pub fn unavailable(text: impl Into<String>, next: &str) -> Self {
+        Self::new(Exit::Unavailable, text, Some(next))
+    }
 }
 
 impl From<ClientError> for Failure {

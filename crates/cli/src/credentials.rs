@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use api::Exit;
 use model::key::KeyId;
 use ports::fault::Chain;
 use provision::saved_fleets::Fleets;
@@ -54,7 +53,7 @@ impl TlsSource {
     pub(crate) fn for_fleet(self, fleet: &str) -> Result<Self, Failure> {
         let absolute = |path: &Path| {
             std::path::absolute(path).map_err(|error| {
-                usage(format!("find {}: {error}", path.display()), "use an absolute path")
+                Failure::usage(format!("find {}: {error}", path.display()), "use an absolute path")
             })
         };
         match self {
@@ -115,11 +114,11 @@ pub(crate) fn login(
             Ok(login_with_key(source, fleet, token, None, Some(file.clone()))?
                 .trusting(pinned.to_vec()))
         }
-        (TlsSource::Ca { .. }, None) => Err(usage(
+        (TlsSource::Ca { .. }, None) => Err(Failure::usage(
             "--tls ca: verifies the agents, but does not authenticate you",
             "add `--oidc github` or `--oidc env:VARIABLE`",
         )),
-        (TlsSource::Aws { cluster: None, .. }, _) => Err(usage(
+        (TlsSource::Aws { cluster: None, .. }, _) => Err(Failure::usage(
             "--tls aws: a cluster name is required",
             "use the cluster.name of its hosts: `--tls aws:CLUSTER`",
         )),
@@ -129,7 +128,7 @@ pub(crate) fn login(
             let next =
                 "`--tls` takes aws:CLUSTER, aws:CLUSTER/ROLE, or a folder with a certificate";
             let aws = Account::new(cluster, role.as_deref())
-                .map_err(|why| usage(format!("--tls aws: {why}"), next))?;
+                .map_err(|why| Failure::usage(format!("--tls aws: {why}"), next))?;
             Ok(login_with_key(source, cluster, token, Some(aws), None)?.trusting(pinned.to_vec()))
         }
         _ => Err(unverified_agents_error()),
@@ -140,13 +139,13 @@ pub(crate) fn login(
 /// agent.
 pub(crate) fn unverified_agents_error() -> Failure {
     let next = "add `--tls aws:CLUSTER/ARN` with the role of the hosts, or `--tls ca:FLEET:FILE` with their ca.crt";
-    usage("--oidc needs a way to verify the agents", next)
+    Failure::usage("--oidc needs a way to verify the agents", next)
 }
 
 fn load_certificate(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Failure> {
     let next = "create a folder with ca.crt, tls.crt and tls.key: `deployinator ca person NAME`";
     let credentials = Credentials::open(folder).map_err(|error| {
-        usage(
+        Failure::usage(
             Chain(&error).to_string(),
             if error.is_expired_ca() { api::REPLACE_CA_HINT } else { next },
         )
@@ -171,13 +170,13 @@ fn login_with_key(
 ) -> Result<Login, Failure> {
     let next = "set HOME or XDG_CONFIG_HOME to a writable folder; your key is stored there";
     let folder = Fleets::for_current_user()
-        .ok_or_else(|| usage("no configuration folder to store a key in", next))?
+        .ok_or_else(|| Failure::usage("no configuration folder to store a key in", next))?
         .keys(fleet);
     fs::create_dir_all(&folder)
-        .map_err(|error| usage(format!("create {}: {error}", folder.display()), next))?;
+        .map_err(|error| Failure::usage(format!("create {}: {error}", folder.display()), next))?;
     if let Some(ca) = &ca {
         tls::check_ca(ca).map_err(|error| {
-            usage(Chain(&error).to_string(), "use the same ca.crt as the hosts")
+            Failure::usage(Chain(&error).to_string(), "use the same ca.crt as the hosts")
         })?;
     }
     // Agents bind a key to one identity, so each profile or job needs its own key. Verified agents
@@ -212,8 +211,8 @@ fn login_with_key(
         self_signed: Some(SelfSignedKey { file, name, ca }),
         notary: Some(notary.clone()),
     };
-    let credentials =
-        Credentials::new(sources).map_err(|error| usage(Chain(&error).to_string(), next))?;
+    let credentials = Credentials::new(sources)
+        .map_err(|error| Failure::usage(Chain(&error).to_string(), next))?;
     Ok(Login { credentials, notary: Some(notary) })
 }
 
@@ -227,10 +226,6 @@ fn hash(value: &impl Hash) -> u64 {
 
 fn files(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
-}
-
-fn usage(text: impl Into<String>, next: &str) -> Failure {
-    Failure::new(Exit::Usage, text.into(), Some(next))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Adds context and advice to failures.
 
-use api::{Exit, Failure};
+use api::Failure;
 use model::HostId;
 
 /// The advice for a fleet of which no host answers.
@@ -24,7 +24,7 @@ pub fn incomplete(failure: impl Into<Failure>) -> Failure {
     if !next.contains("the same command again") {
         next += "; then run the same command again to resume";
     }
-    Failure::new(Exit::Failed, failure.text, Some(&next))
+    Failure::failed(failure.text, &next)
 }
 
 /// Like `collect`, but reports every failure, so that the user can fix all hosts at once.

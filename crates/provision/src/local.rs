@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::{Exit, Failure};
+use api::Failure;
 use model::HostId;
 use ports::fault::Chain;
 use serde::{Deserialize, Serialize};
@@ -115,9 +115,9 @@ impl LocalState {
     /// Like [`Self::open`], but also accepts a saved fleet that has no folder.
     pub fn open_any(fleets: Fleets, name: Option<&str>, read_only: bool) -> Result<Self, Failure> {
         let name = fleet_name(&fleets, name)?;
-        let fleet = name.parse().map_err(|_| {
-            Failure::new(Exit::Usage, format!("invalid fleet name {name:?}"), Some(OTHER_NAME_HINT))
-        })?;
+        let fleet = name
+            .parse()
+            .map_err(|_| Failure::usage(format!("invalid fleet name {name:?}"), OTHER_NAME_HINT))?;
         let folder = fleets.setup_folder(&name);
         let file = folder.join(RECORD_FILE);
         let lock = (!read_only).then(|| lock(&folder)).transpose()?;
@@ -261,15 +261,11 @@ impl LocalState {
         let authority = Authority::open(&folder).map_err(|error| {
             let next = "certificates need the CA's key: if you keep ca.key offline, put it back for this run. \
                         If it is lost: `deployinator recover --replace-ca`";
-            Failure::new(Exit::Usage, Chain(&error).to_string(), Some(next))
+            Failure::usage(Chain(&error).to_string(), next)
         })?;
         if let Some(expiry) = authority.expiry().filter(|expiry| expiry.has_passed()) {
             let next = "replace it: `deployinator ca replace`";
-            return Err(Failure::new(
-                Exit::Usage,
-                format!("the CA in {} {expiry}", folder.display()),
-                Some(next),
-            ));
+            return Err(Failure::usage(format!("the CA in {} {expiry}", folder.display()), next));
         }
         Ok(authority)
     }
@@ -385,7 +381,7 @@ fn missing(name: &str, file: &Path, otherwise: &str) -> Failure {
         "if another machine has set it up, take over with a copy of that folder: `deployinator fleets add {name} --from FOLDER`; \
          if that folder or a host is lost: `deployinator recover USER@HOST...`; {otherwise}"
     );
-    Failure::new(Exit::Rejected, text, Some(&next))
+    Failure::rejected(text, &next)
 }
 
 /// Prevents concurrent runs, which could each form a cluster.
@@ -398,10 +394,9 @@ pub fn lock(folder: &Path) -> Result<File, Failure> {
     let file = File::create(folder.join("lock")).map_err(failed("lock", folder))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(Failure::new(
-            Exit::Rejected,
+        Err(TryLockError::WouldBlock) => Err(Failure::rejected(
             "another command is changing the hosts of this fleet",
-            Some("wait until it has finished"),
+            "wait until it has finished",
         )),
         Err(TryLockError::Error(error)) => Err(failed("lock", folder)(error)),
     }
@@ -414,17 +409,13 @@ pub fn user_name() -> HostId {
 
 pub fn failed<E: Error + 'static>(action: &str, path: &Path) -> impl Fn(E) -> Failure {
     let next = "check its permissions and the free space, or restore it from your backup";
-    move |error| {
-        Failure::new(
-            Exit::Usage,
-            format!("{action} {}: {}", path.display(), Chain(&error)),
-            Some(next),
-        )
-    }
+    move |error| Failure::usage(format!("{action} {}: {}", path.display(), Chain(&error)), next)
 }
 
 #[cfg(test)]
 mod tests {
+    use api::Exit;
+
     use super::*;
 
     fn hosts(names: &[&str]) -> Vec<RecordedHost> {

@@ -23,7 +23,7 @@ use std::{
     net::SocketAddr,
 };
 
-use api::{Exit, Failure, v1::StatusResponse};
+use api::{Failure, v1::StatusResponse};
 use config::Settings;
 use model::{HostId, ServiceName};
 
@@ -279,10 +279,9 @@ impl Planner<'_> {
                 .iter()
                 .any(|plan| has_key(&plan.host.facts.files) || plan.host.facts.is_refresh_due)
             {
-                return Err(Failure::new(
-                    Exit::Rejected,
+                return Err(Failure::rejected(
                     format!("no host sets {key}"),
-                    Some("list the settings: `deployinator setup --export`"),
+                    "list the settings: `deployinator setup --export`",
                 ));
             }
         }

@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::{Client, Exit, Failure};
+use api::{Client, Failure};
 use config::Settings;
 use model::HostId;
 
@@ -181,11 +181,7 @@ impl Session {
     pub fn require_cluster(&self) -> Result<(), Failure> {
         let Err(reason) = &self.members else { return Ok(()) };
         let text = format!("the cluster of fleet {} does not answer: {reason}", self.local.fleet);
-        Err(Failure::new(
-            Exit::Unavailable,
-            text,
-            Some("find the cause: `deployinator cluster show`"),
-        ))
+        Err(Failure::unavailable(text, "find the cause: `deployinator cluster show`"))
     }
 
     pub fn inspect(
@@ -196,11 +192,7 @@ impl Session {
         self.progress(&format!("{ssh}: connecting"));
         let report = self.run(ssh, "log in", &[Request::Inspect])?;
         let mut facts = Facts::parse(&report).map_err(|cause| {
-            Failure::new(
-                Exit::Rejected,
-                format!("{ssh}: {cause}"),
-                Some("replace or delete that file"),
-            )
+            Failure::rejected(format!("{ssh}: {cause}"), "replace or delete that file")
         })?;
         if facts.record.is_none() && report.get("record").is_some_and(|text| !text.is_empty()) {
             self.warn_once(&format!(
@@ -244,11 +236,7 @@ impl Session {
             "{name} is in fleet {}, but this machine does not know its SSH login",
             self.local.fleet
         );
-        Err(Failure::new(
-            Exit::Rejected,
-            text,
-            Some(&format!("record it: `deployinator setup USER@{name}`")),
-        ))
+        Err(Failure::rejected(text, &format!("record it: `deployinator setup USER@{name}`")))
     }
 
     /// Inspects the named hosts, or all hosts if none is named.
@@ -262,11 +250,7 @@ impl Session {
                 "{unknown} is not a host that setup has added to fleet {}",
                 self.local.fleet
             );
-            return Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some(&format!("name one of these: {known}")),
-            ));
+            return Err(Failure::rejected(text, &format!("name one of these: {known}")));
         }
         if names.is_empty() {
             self.check_all_recorded()?;
@@ -274,11 +258,7 @@ impl Session {
         selected.retain(|host| names.is_empty() || names.contains(&host.name));
         if selected.is_empty() {
             let text = format!("fleet {} has no hosts", self.local.fleet);
-            return Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some("add them: `deployinator setup HOST...`"),
-            ));
+            return Err(Failure::rejected(text, "add them: `deployinator setup HOST...`"));
         }
         let hosts = collect_all(selected.iter().map(|host| self.inspect_known(host)))?;
         let ca = self.local.ca_certificate()?;

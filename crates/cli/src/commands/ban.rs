@@ -105,11 +105,7 @@ async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {
     if !list.stale && find(&list, &ban).is_none() {
         forget();
         let text = format!("lift the ban of {ban}: no such ban");
-        return Err(Failure::new(
-            Exit::Rejected,
-            text,
-            Some("list the bans: `deployinator ban list`"),
-        ));
+        return Err(Failure::rejected(text, "list the bans: `deployinator ban list`"));
     }
     let revision = context.client.operate(Operation::LiftBan(request)).await?;
     forget();

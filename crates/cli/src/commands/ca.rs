@@ -88,10 +88,9 @@ fn issue(
     let until = SystemTime::now() + Duration::from_secs(24 * 60 * 60) * args.days;
     if let Some(expiry) = authority.expiry().filter(|expiry| expiry.has_passed()) {
         let text = format!("the CA in {} {expiry}", ca.display());
-        return Err(Failure::new(
-            Exit::Usage,
+        return Err(Failure::usage(
             text,
-            Some("create a new one: `deployinator ca new FLEET --ca FOLDER`"),
+            "create a new one: `deployinator ca new FLEET --ca FOLDER`",
         ));
     }
     let mut has_new_key = false;
@@ -150,5 +149,5 @@ fn issue(
 }
 
 fn to_failure(error: &AuthorityError, next: &(impl Display + ?Sized)) -> Failure {
-    Failure::new(Exit::Usage, Chain(error).to_string(), Some(&next.to_string()))
+    Failure::usage(Chain(error).to_string(), &next.to_string())
 }

@@ -7,7 +7,7 @@ mod restore;
 mod save;
 mod transfer;
 
-use api::{Exit, v1::ServiceStatus};
+use api::v1::ServiceStatus;
 
 use super::{
     Context, check_quorum, into_service,
@@ -33,14 +33,14 @@ async fn service(context: &Context, args: &DataArgs) -> Result<ServiceStatus, Fa
     check_quorum(&status, &format!("find the data of {name}"))?;
     fleet_level::check_at_least(model::fleet::since::DATA_HOSTS, &status, "this command")?;
     into_service(status, &name).ok_or_else(|| {
-        refusal(format!("{name} has no host"), "list the services: `deployinator status`")
+        Failure::rejected(format!("{name} has no host"), "list the services: `deployinator status`")
     })
 }
 
 /// Prints the command's effect, and asks unless `--yes` is set.
 fn announce(context: &mut Context, args: &DataArgs, effect: &str) -> Result<(), Failure> {
     if !args.yes && !confirm::can_prompt() {
-        return Err(Failure::new(Exit::Usage, effect, Some("add --yes to confirm")));
+        return Err(Failure::usage(effect, "add --yes to confirm"));
     }
     if args.yes {
         context.printer.notice(effect);
@@ -48,8 +48,4 @@ fn announce(context: &mut Context, args: &DataArgs, effect: &str) -> Result<(), 
     }
     crate::render::warn(effect);
     confirm::prompt("stop the service")
-}
-
-fn refusal(text: String, next: &str) -> Failure {
-    Failure::new(Exit::Rejected, text, Some(next))
 }

@@ -11,11 +11,7 @@ pub(super) fn run(context: &mut Context, args: &Explain) -> Result<u8, Failure> 
         Some(hold) => {
             let Some((name, text)) = hold_guide::help_for(hold) else {
                 let next = "list all blockers: `deployinator explain`";
-                return Err(Failure::new(
-                    Exit::Usage,
-                    format!("unknown blocker: {hold}"),
-                    Some(next),
-                ));
+                return Err(Failure::usage(format!("unknown blocker: {hold}"), next));
             };
             context.printer.hold_help(name, &text);
         }

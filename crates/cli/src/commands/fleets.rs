@@ -37,11 +37,7 @@ pub(super) fn run(
                 let next = format!(
                     "name any of its agents: `deployinator fleets add {fleet} --agent ADDRESS`"
                 );
-                return Err(Failure::new(
-                    Exit::Usage,
-                    format!("add {fleet}: --agent is required"),
-                    Some(&next),
-                ));
+                return Err(Failure::usage(format!("add {fleet}: --agent is required"), &next));
             }
             let before = fleets.get(&fleet).ok();
             let tls =

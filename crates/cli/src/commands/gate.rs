@@ -1,7 +1,7 @@
 //! `gate`: overrides a gate, an alarm or the freeze for one rollout.
 
 use api::{
-    Exit, Operation,
+    Operation,
     v1::{GateState, OpenGateRequest, Rollout, ServiceStatus},
 };
 use model::{RolloutId, ServiceName, policy::FREEZE};
@@ -47,7 +47,7 @@ async fn open_for(
     check_quorum(&status, "open a gate")?;
     let refused = |why: String| {
         let next = format!("see its rollouts and gates: `deployinator status {service}`");
-        Failure::new(Exit::Rejected, format!("open {name} for {service}: {why}"), Some(&next))
+        Failure::rejected(format!("open {name} for {service}: {why}"), &next)
     };
     let chosen = choose(status.service(service.as_str()), args.rollout).map_err(refused)?;
     let rollout = RolloutId(chosen.id);

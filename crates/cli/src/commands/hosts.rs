@@ -7,7 +7,7 @@ mod uninstall;
 mod upgrade;
 
 use api::{
-    ClientError, Exit, Operation,
+    ClientError, Operation,
     v1::{DrainServicesRequest, HostRequest, StatusResponse},
 };
 use model::{HostId, Revision, Role, ServiceName, fleet::Operator};
@@ -184,22 +184,14 @@ pub(super) fn pending(
             service.and_then(|it| Some((it, it.host(host.as_str())?)))
         else {
             let text = format!("wait for {host}: it does not declare {name}");
-            return Err(Failure::new(
-                Exit::Failed,
-                text,
-                Some("list the hosts: `deployinator hosts list`"),
-            ));
+            return Err(Failure::failed(text, "list the hosts: `deployinator hosts list`"));
         };
         if host_status.parked.is_some() != (goal == Goal::Out) {
             return Err(wait::reversed_error(host.as_str(), name.as_str()));
         }
         if goal == Goal::In && service.stopped.is_some() {
             let text = format!("wait for {host}: it is admitted, but {name} is stopped");
-            return Err(Failure::new(
-                Exit::Failed,
-                text,
-                Some(&format!("start it: `deployinator start {name}`")),
-            ));
+            return Err(Failure::failed(text, &format!("start it: `deployinator start {name}`")));
         }
         pending.extend(goal.pending(service, host_status));
     }
@@ -253,12 +245,11 @@ fn declared_services(
     }
     if services.is_empty() {
         let wanted = only.map_or_else(|| "any service".to_owned(), |service| service.to_string());
-        return Err(Failure::new(
-            Exit::Rejected,
+        return Err(Failure::rejected(
             format!("host {host} is not in the fleet, or does not declare {wanted}"),
-            Some(&format!(
+            &format!(
                 "list the hosts: `deployinator hosts list`. A host that was removed as lost returns only with `deployinator recover USER@{host}`"
-            )),
+            ),
         ));
     }
     Ok((services, summaries))

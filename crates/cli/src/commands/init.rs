@@ -49,9 +49,9 @@ pub(super) async fn run(context: &mut Context, args: &Init) -> Result<u8, Failur
     if let Some(port) = args.port {
         project.set_port(port);
     }
-    let services = project.service_names().map_err(|error| {
-        Failure::new(Exit::Rejected, error.to_string(), Some("choose a shorter --service"))
-    })?;
+    let services = project
+        .service_names()
+        .map_err(|error| Failure::rejected(error.to_string(), "choose a shorter --service"))?;
     let name = match &args.name {
         Some(name) => name.to_string(),
         None => name::derive(&root, project.declared_name.as_deref()),
@@ -70,7 +70,7 @@ pub(super) async fn run(context: &mut Context, args: &Init) -> Result<u8, Failur
     written.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             let next = "edit it, or move it away and run init again";
-            Failure::new(Exit::Rejected, format!("{} already exists", manifest::FILE), Some(next))
+            Failure::rejected(format!("{} already exists", manifest::FILE), next)
         }
         _ => Failure::new(Exit::Failed, format!("write {}: {error}", manifest::FILE), None),
     })?;

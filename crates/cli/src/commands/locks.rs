@@ -1,7 +1,7 @@
 //! `locks`: lists and force-releases slots, migration locks and job locks.
 
 use api::{
-    Exit, Operation,
+    Operation,
     v1::{BreakLockRequest, ServiceStatus, break_lock_request::Lock},
 };
 use model::ServiceName;
@@ -99,7 +99,7 @@ fn not_held(lock: &Lock, service: &ServiceName) -> Failure {
         }
     };
     let next = format!("list the locks: `deployinator locks list --service {service}`");
-    Failure::new(Exit::Rejected, text, Some(&next))
+    Failure::rejected(text, &next)
 }
 
 fn override_for(held_lock: &render::Lock, service: &ServiceName) -> Override {

@@ -37,7 +37,7 @@ async fn print(context: &mut Context, args: Logs) -> Result<u8, Failure> {
         let until = render::timestamp(until);
         let text = format!("--since ({since}) is later than --until ({until})");
         let next = "swap them; durations count back from now, as in --since 2h --until 1h";
-        return Err(Failure::new(Exit::Usage, text, Some(next)));
+        return Err(Failure::usage(text, next));
     }
     let pattern =
         args.grep.as_deref().map(|text| parse_pattern(text, args.ignore_case)).transpose()?;
@@ -88,11 +88,7 @@ fn parse_pattern(text: &str, ignore_case: bool) -> Result<Regex, Failure> {
     RegexBuilder::new(text).case_insensitive(ignore_case).build().map_err(|error| {
         let next =
             r"to match one of ( ) [ ] { } . * + ? | ^ $ \ literally, put a backslash before it";
-        Failure::new(
-            Exit::Usage,
-            format!("--grep is not a valid regular expression: {error}"),
-            Some(next),
-        )
+        Failure::usage(format!("--grep is not a valid regular expression: {error}"), next)
     })
 }
 

@@ -235,7 +235,7 @@ fn stale_exit_code(stale: bool) -> u8 {
 fn check_quorum(status: &StatusResponse, action: &str) -> Result<(), Failure> {
     let Some(stale) = api::MaybeStale::why_stale(status) else { return Ok(()) };
     let text = format!("{action}: no quorum: {}", stale.reason);
-    Err(Failure::new(Exit::Unavailable, text, Some(&stale.hint())))
+    Err(Failure::unavailable(text, &stale.hint()))
 }
 
 fn into_service(status: StatusResponse, service: &ServiceName) -> Option<ServiceStatus> {

@@ -25,13 +25,13 @@ use crate::{
 pub(super) async fn run(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
     let read_error = |error: io::Error| {
         let next = "name a directory with an executable bin/serve, or bin/apply for a system";
-        Failure::new(Exit::Rejected, format!("pack {}: {error}", args.dir.display()), Some(next))
+        Failure::rejected(format!("pack {}: {error}", args.dir.display()), next)
     };
     let root = args.dir.canonicalize().map_err(read_error)?;
     if !root.is_dir() {
         let text = format!("pack {}: it is not a directory", args.dir.display());
         let next = "an archive, also one of an image, needs no packing: push it, or put it in a bucket as it is";
-        return Err(Failure::new(Exit::Rejected, text, Some(next)));
+        return Err(Failure::rejected(text, next));
     }
     let (folder, name) = match &args.to {
         Some(to) if !to.is_dir() => (parent_dir(to), to.file_name()),
@@ -43,11 +43,7 @@ pub(super) async fn run(context: &mut Context, args: &Pack) -> Result<u8, Failur
     };
     if or_current_dir(&folder).canonicalize().map_err(write_error(&folder))?.starts_with(&root) {
         let text = "pack: the archive would be inside the directory being packed";
-        return Err(Failure::new(
-            Exit::Usage,
-            text,
-            Some("choose a path outside it with --to FILE"),
-        ));
+        return Err(Failure::usage(text, "choose a path outside it with --to FILE"));
     }
     let source = Folder::open(&root, &args.exclude)?;
     source.check_commands(&format!("pack {}", args.dir.display()))?;
@@ -82,10 +78,9 @@ fn write_archive(source: &Folder, to: File) -> Result<dirstore::Packed, Failure>
 
 fn failure(error: ResolveSourceError) -> Failure {
     match error {
-        ResolveSourceError::Invalid { source_name, problem, next } => Failure::new(
-            Exit::Rejected,
+        ResolveSourceError::Invalid { source_name, problem, next } => Failure::rejected(
             format!("pack {source_name}: {problem}"),
-            Some(&format!("{next}; {HOW_TO_EXCLUDE}")),
+            &format!("{next}; {HOW_TO_EXCLUDE}"),
         ),
         ResolveSourceError::Fault(fault) => {
             Failure::new(Exit::Failed, Chain(&fault).to_string(), None)

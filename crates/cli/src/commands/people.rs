@@ -4,7 +4,7 @@ mod join;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{Exit, Operation, v1};
+use api::{Operation, v1};
 use model::{HostId, fleet::Ban};
 use provision::{
     Change, Edit, Host, Scope, Session,
@@ -107,7 +107,7 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
 
 async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Change, Failure> {
     let AddPerson { name, role, services, key, .. } = args;
-    let refuse = |text: String, next: &str| Err(Failure::new(Exit::Rejected, text, Some(next)));
+    let refuse = |text: String, next: &str| Err(Failure::rejected(text, next));
     let folder = session.local.certificates(Kind::Person).join(name.as_str());
     if let Some(key) = key {
         session.local.authority()?;
@@ -140,7 +140,7 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Change, Fa
             "ask them to run `deployinator people join`, and pass the key that it prints as `--key`. For a CI job, first \
              create a key here: `deployinator ca person {name}`"
         );
-        return Err(Failure::new(Exit::Usage, format!("{name} has no key yet"), Some(&next)));
+        return Err(Failure::usage(format!("{name} has no key yet"), &next));
     }
     let is_known = |service: &&model::ServiceName| {
         service.is_system()
@@ -197,11 +197,7 @@ fn scope(
         Some(mut limits) if limits.len() <= 1 => Ok(limits.pop_first().unwrap_or_default()),
         _ => {
             let text = format!("the hosts limit {name} to different or unreadable services");
-            Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some("add --service SERVICE, or --all-services"),
-            ))
+            Err(Failure::rejected(text, "add --service SERVICE, or --all-services"))
         }
     }
 }
@@ -248,10 +244,9 @@ async fn remove(
     .await?;
     if session.local.own_name().as_deref() == Some(name.as_str()) {
         let next = "make a colleague an admin, and let them take over and remove you";
-        return Err(Failure::new(
-            Exit::Rejected,
+        return Err(Failure::rejected(
             format!("you are {name}, and would lock yourself out"),
-            Some(next),
+            next,
         ));
     }
     session.require_cluster()?;
@@ -266,11 +261,7 @@ async fn remove(
         && !hosts.iter().any(|host| has_person(host, &name))
     {
         let text = format!("fleet {} has no person named {name}", session.local.fleet);
-        return Err(Failure::new(
-            Exit::Rejected,
-            text,
-            Some("list them: `deployinator people list`"),
-        ));
+        return Err(Failure::rejected(text, "list them: `deployinator people list`"));
     }
     // The ban must not wait for a host that SSH cannot reach.
     if !ssh.dry_run && !is_banned {

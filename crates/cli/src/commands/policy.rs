@@ -5,7 +5,7 @@ mod text;
 use std::{collections::BTreeMap, path::Path};
 
 use api::{
-    ClientError, Exit, Operation,
+    ClientError, Operation,
     v1::{self, AfterCanary, ServiceStatus, SetPolicyRequest},
 };
 use model::{Policy, Revision, RolloutId, ServiceName, fleet::since, policy::DEFAULTS};
@@ -96,7 +96,7 @@ async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
         let next = format!(
             "see who changes it: `deployinator events --service {service}`. Or set a whole file"
         );
-        Err(Failure::new(Exit::Rejected, text, Some(&next)))
+        Err(Failure::rejected(text, &next))
     })
     .await
 }
@@ -153,7 +153,7 @@ async fn read_policies(
         let Some((_, text)) = sections.iter().find(|(name, _)| *name == service) else {
             let text =
                 format!("{} has several policies, but none of {service}", text::source_name(path));
-            return Err(Failure::new(Exit::Usage, text, Some("keep only the one to set")));
+            return Err(Failure::usage(text, "keep only the one to set"));
         };
         files.push((vec![service], PolicyFile::parse(text, path)?));
     }
@@ -226,11 +226,7 @@ impl PolicyFile {
         let text = text::read(path)?;
         if text::sections(&text).len() > 1 {
             let text = format!("{} has the policies of several services", text::source_name(path));
-            return Err(Failure::new(
-                Exit::Usage,
-                text,
-                Some("apply it with `deployinator policy set FILE`"),
-            ));
+            return Err(Failure::usage(text, "apply it with `deployinator policy set FILE`"));
         }
         Self::parse(&text, path)
     }
@@ -248,7 +244,7 @@ impl PolicyFile {
         let policy = config::policy(text, &source_name).map_err(|problems| {
             let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             let next = "edit a copy of the current policy, which has every key: `deployinator policy show`";
-            Failure::new(Exit::Usage, problems.join("\n  "), Some(next))
+            Failure::usage(problems.join("\n  "), next)
         })?;
         for warning in
             config::window_warnings(&policy).into_iter().chain(config::lasting_warnings(&policy))

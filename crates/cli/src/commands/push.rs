@@ -261,7 +261,7 @@ fn has_persistent_folders(services: &[ServiceStatus]) -> bool {
 fn checked_source(args: &Push, path: &Path) -> Result<Source, Failure> {
     if input::is_stdin(path) && args.policy.as_deref().is_some_and(input::is_stdin) {
         let text = "push: release and policy cannot both be on standard input";
-        return Err(Failure::new(Exit::Usage, text, Some("pass one of them as a file")));
+        return Err(Failure::usage(text, "pass one of them as a file"));
     }
     let source = source::resolve(path, args.sha256.as_deref())?;
     if model::output::has_token(&source.name) {
@@ -316,10 +316,9 @@ async fn wait_for_fetch(
         // indefinitely.
         if since.elapsed() > FETCH_STALL_TIMEOUT {
             let next = "push again with a single --agent to see the cause";
-            return Err(Failure::new(
-                Exit::Unavailable,
+            return Err(Failure::unavailable(
                 "push: the archive download has stalled on every agent",
-                Some(next),
+                next,
             ));
         }
     }

@@ -53,11 +53,7 @@ pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8,
             != plan.steps
     {
         let text = "the fleet has changed since this plan was made";
-        return Err(unchanged(Failure::new(
-            api::Exit::Rejected,
-            text,
-            Some("run the same command again"),
-        )));
+        return Err(unchanged(Failure::rejected(text, "run the same command again")));
     }
     if by.reason.trim().is_empty() {
         by.reason = "recover".into();

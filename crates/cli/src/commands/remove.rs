@@ -50,7 +50,7 @@ pub(super) async fn run(context: &mut Context, args: &Remove) -> Result<u8, Fail
     }
     let text = format!("{action}\n  {}", effects.join("\n  "));
     if !args.yes && !confirm::can_prompt() {
-        return Err(Failure::new(Exit::Usage, text, Some("add --yes to confirm")));
+        return Err(Failure::usage(text, "add --yes to confirm"));
     }
     warn(&text);
     if !args.yes {
@@ -58,7 +58,7 @@ pub(super) async fn run(context: &mut Context, args: &Remove) -> Result<u8, Fail
     }
     if Plan::make(context, args).await?.effects != plan.effects {
         let text = format!("{action}: the fleet has changed meanwhile, so nothing was removed");
-        return Err(Failure::new(Exit::Rejected, text, Some("run the same command again")));
+        return Err(Failure::rejected(text, "run the same command again"));
     }
     let work = Box::pin(execute(context, &plan, managed.as_mut()));
     let done = until_interrupted(work, scratch::interrupted()).await?;

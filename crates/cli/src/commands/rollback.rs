@@ -57,11 +57,7 @@ async fn roll_back(context: &mut Context, args: Rollback, scope: &Scope) -> Resu
     let argument = services.named;
     let services = &scope.services;
     if quarantine && !dry_run && by.reason.trim().is_empty() {
-        return Err(Failure::new(
-            Exit::Usage,
-            "--quarantine needs a reason",
-            Some("add --reason WHY"),
-        ));
+        return Err(Failure::usage("--quarantine needs a reason", "add --reason WHY"));
     }
     if !dry_run {
         witness::check(context, &services[0], wait.witness).await?;
@@ -427,7 +423,7 @@ impl Snapshot {
             );
             let next =
                 format!("check the new state before you retry: `deployinator status {service}`");
-            return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+            return Err(Failure::rejected(text, &next));
         }
         Ok(latest)
     }

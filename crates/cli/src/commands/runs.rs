@@ -89,7 +89,7 @@ async fn latest_run(
         ),
         _ => (format!("several services have a job {job}"), "name one with --service"),
     };
-    Err(Failure::new(Exit::Usage, text, Some(next)))
+    Err(Failure::usage(text, next))
 }
 
 /// The service that has the run, and a client for the run's host.

@@ -1,7 +1,7 @@
 //! `schema`: shows the database's history, and records a restore.
 
 use api::{
-    Exit, Operation,
+    Operation,
     v1::{Release, ServiceStatus, SetSchemaRequest},
 };
 use model::fleet::since;
@@ -142,11 +142,7 @@ fn backup_request(
     let mut backups = current.database.iter().flat_map(|database| &database.backups);
     let Some(backup) = backups.find(|backup| backup.id == id) else {
         let next = format!("list the backups: `deployinator schema show {}`", current.service);
-        return Err(Failure::new(
-            Exit::Rejected,
-            format!("{} has no backup {id}", current.service),
-            Some(&next),
-        ));
+        return Err(Failure::rejected(format!("{} has no backup {id}", current.service), &next));
     };
     let prompt = Override {
         action: format!(

@@ -99,7 +99,7 @@ async fn describe(context: &Context, service: &ServiceName) -> Result<v1::Servic
     let mut list = context.client.secrets(Some(service)).await?;
     if let Some(stale) = api::MaybeStale::why_stale(&list) {
         let text = format!("read the grants of {service}: no quorum: {}", list.stale_reason);
-        return Err(Failure::new(Exit::Unavailable, text, Some(&stale.hint())));
+        return Err(Failure::unavailable(text, &stale.hint()));
     }
     Ok(list.services.pop().unwrap_or_default())
 }
@@ -140,11 +140,7 @@ async fn set(
         .map(|(name, value)| v1::SecretValue { batch: batch.clone(), name, value })
         .collect();
     api::check_secret_values(&values).map_err(|problem| {
-        Failure::new(
-            Exit::Rejected,
-            format!("{verb}: {problem}"),
-            Some("nothing was changed; correct the input"),
-        )
+        Failure::rejected(format!("{verb}: {problem}"), "nothing was changed; correct the input")
     })?;
     change.request.set = values.iter().map(|it| it.name.clone()).collect();
     grants::offer_future_hosts(context, &change.services, change.request.by.clone()).await?;
@@ -157,7 +153,7 @@ async fn set(
             let next = format!(
                 "first set all again: `deployinator secrets import FILE --service {service}`"
             );
-            return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+            return Err(Failure::rejected(text, &next));
         } else if state.outdated {
             render::warn(&format!(
                 "the cluster was recovered without the last changes to the secrets of {service}. This must set all that have changed since"

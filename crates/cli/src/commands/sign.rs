@@ -56,10 +56,9 @@ async fn sign(context: &mut Context, service: ServiceName, args: &Sign) -> Resul
     if !args.yes || args.what.is_none() {
         if !confirm::can_prompt() {
             let next = "name the rollout or the release, and add --yes";
-            return Err(Failure::new(
-                Exit::Usage,
+            return Err(Failure::usage(
                 format!("{action}: confirmation is required, and there is no terminal to ask on"),
-                Some(next),
+                next,
             ));
         }
         confirm::prompt(&action)?;
@@ -69,7 +68,7 @@ async fn sign(context: &mut Context, service: ServiceName, args: &Sign) -> Resul
             io::ErrorKind::NotFound => "install the OpenSSH client",
             _ => "set --key to your private SSH key, or to a public key whose private key is in ssh-agent",
         };
-        Failure::new(Exit::Rejected, format!("{action}: run ssh-keygen: {error}"), Some(next))
+        Failure::rejected(format!("{action}: run ssh-keygen: {error}"), next)
     })?;
     let request = SignRequest {
         service: service.to_string(),
@@ -96,8 +95,7 @@ fn resolve_release(
 ) -> Result<String, Failure> {
     let action = format!("sign a release of {}", status.service);
     let hint = format!("list past pushes: `deployinator history --service {}`", status.service);
-    let not_found =
-        |why: String| Failure::new(Exit::Rejected, format!("{action}: {why}"), Some(&hint));
+    let not_found = |why: String| Failure::rejected(format!("{action}: {why}"), &hint);
     let Some(query) = query else {
         let open =
             status.next.iter().chain(&status.active).find_map(|rollout| rollout.target.as_ref());

@@ -1,6 +1,6 @@
 //! `stop`: drains and stops a service on all hosts.
 
-use api::{Exit, Operation, v1::ServiceRequest};
+use api::{Operation, v1::ServiceRequest};
 use model::ServiceName;
 
 use super::{
@@ -73,7 +73,7 @@ async fn confirm_stop(context: &Context, services: &[ServiceName]) -> Result<(),
         format!("{action}: this stops them on all of their hosts, so they serve no requests")
     };
     if !confirm::can_prompt() {
-        return Err(Failure::new(Exit::Usage, effect, Some("add --yes to confirm")));
+        return Err(Failure::usage(effect, "add --yes to confirm"));
     }
     render::warn(&effect);
     confirm::prompt(&action)

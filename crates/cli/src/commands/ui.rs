@@ -30,7 +30,7 @@ pub(super) async fn run(
     let port = args.port.unwrap_or(0);
     let server = ui::Server::bind(port).await.map_err(|error| {
         let next = "choose another --port, or leave it out to get a free one";
-        Failure::new(Exit::Usage, format!("listen on 127.0.0.1:{port}: {error}"), Some(next))
+        Failure::usage(format!("listen on 127.0.0.1:{port}: {error}"), next)
     })?;
     let options = fleet_options(common)?;
     // Sanitize responses even with `--output json`, because the page must not contain control

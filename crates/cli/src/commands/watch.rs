@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use api::Exit;
 use model::{RolloutId, ServiceName};
 
 use super::{
@@ -25,7 +24,7 @@ pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failur
     let (rollout, service) = parse_targets(targets, service)?;
     if rollout.is_some() && release.is_some() {
         let text = "watch: --release cannot be combined with a rollout";
-        return Err(Failure::new(Exit::Usage, text, Some("omit one of them")));
+        return Err(Failure::usage(text, "omit one of them"));
     }
     let mut named = Vec::from_iter(service);
     if is_argument {
@@ -98,11 +97,7 @@ fn parse_targets(
         if twice {
             let next = "follow one rollout: `deployinator watch r12 --service SERVICE`; or the latest: \
                  `deployinator watch SERVICE`";
-            return Err(Failure::new(
-                Exit::Usage,
-                "watch: name at most one rollout and one service",
-                Some(next),
-            ));
+            return Err(Failure::usage("watch: name at most one rollout and one service", next));
         }
     }
     Ok((rollout, service))

@@ -11,8 +11,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api::Exit;
-
 use crate::{failure::Failure, render::warn};
 
 /// A prefetched token is not used after this time. GitHub's tokens expire after five minutes.
@@ -43,7 +41,7 @@ impl GitHub {
             }
             Err(error @ oidc::Error::GithubUnavailable { .. }) => {
                 let next = "check GitHub's status and the runner's network, and run the job again";
-                Err(Failure::new(Exit::Unavailable, error.to_string(), Some(next)))
+                Err(Failure::unavailable(error.to_string(), next))
             }
             // Ignore a permanent error here. If a token is needed, `token` reports the same error.
             Err(_) => Ok(()),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{Exit, Failure};
+use api::Failure;
 use atomicfile::PRIVATE;
 use config::Settings;
 use model::{Role, ServiceName, orphan_notice};
@@ -31,10 +31,9 @@ impl Edit {
     pub fn new(host: Host, after: ConfigFiles, own_name: Option<&str>) -> Result<Self, Failure> {
         let before = &host.facts.files;
         let settings = after.settings().map_err(|problems| {
-            Failure::new(
-                Exit::Rejected,
+            Failure::rejected(
                 format!("invalid configuration: {problems}"),
-                Some("correct the file; change one that the hosts have with `deployinator hosts configure FILE`"),
+                "correct the file; change one that the hosts have with `deployinator hosts configure FILE`",
             )
         })?;
         if let Some(key) =
@@ -64,11 +63,7 @@ impl Edit {
             && before.settings().is_ok_and(|before| is_admin(&before, name))
         {
             let text = format!("you, {name}, would no longer be an admin of the fleet");
-            return Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some("ask another admin to make this change"),
-            ));
+            return Err(Failure::rejected(text, "ask another admin to make this change"));
         }
         let needs_restart = before.needs_restart(&after);
         Ok(Self { host, after, settings, needs_restart })

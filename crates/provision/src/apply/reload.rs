@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{Exit, Failure};
+use api::Failure;
 use atomicfile::PUBLIC;
 
 use super::edits::apply_or_restore;
@@ -126,7 +126,7 @@ pub(crate) fn load(
             host.name()
         );
         let next = format!("remove the extra `}}`; other sites belong in {CADDYFILE}");
-        return Err(Failure::new(Exit::Failed, text, Some(&next)));
+        return Err(Failure::failed(text, &next));
     }
 
     attempt(

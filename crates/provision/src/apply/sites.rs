@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use api::{Exit, Failure, v1::Availability};
+use api::{Failure, v1::Availability};
 use atomicfile::PUBLIC;
 
 use super::{issuance::Issuance, packages, reload};
@@ -112,7 +112,7 @@ pub(crate) async fn verify(
                 site.site.urls()
             );
             let next = format!("start it: `deployinator setup --service {service} --front {name}`");
-            return Err(Failure::new(Exit::Failed, text, Some(&next)));
+            return Err(Failure::failed(text, &next));
         }
         check_backends(session, &front.host, site)?;
         lines.push(format!("{service} is at {}, through Caddy on {name}", site.site.urls()));
@@ -163,7 +163,7 @@ fn check_backends(session: &Session, front: &Host, site: &FrontSite) -> Result<(
         join(&first.ports),
         front.name()
     );
-    Err(Failure::new(Exit::Failed, text, Some(&next)))
+    Err(Failure::failed(text, &next))
 }
 
 /// If the service runs, waits until Caddy has found a healthy host.
@@ -191,5 +191,5 @@ async fn await_service(session: &Session, front: &Host, site: &FrontSite) -> Res
         join(&site.site.ports),
         front.name()
     );
-    Err(Failure::new(Exit::Failed, text, Some(&next)))
+    Err(Failure::failed(text, &next))
 }

@@ -1,6 +1,6 @@
 //! Compares the fleet with a fleet file, and asks whether to apply it.
 
-use api::{Exit, Failure};
+use api::Failure;
 
 use crate::{
     Session,
@@ -118,7 +118,7 @@ pub(crate) fn confirm(
     }
     if !session.frontend.is_interactive() {
         let text = "these changes need a confirmation, and there is no terminal to ask on";
-        return Err(Failure::new(Exit::Usage, text, Some("add --yes")));
+        return Err(Failure::usage(text, "add --yes"));
     }
     session.frontend.confirm(&format!("change fleet {fleet}"))
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
-use api::{Exit, Failure};
+use api::Failure;
 
 use super::survey::reaches_an_agent;
 use crate::{
@@ -82,7 +82,7 @@ pub(crate) async fn check(
     let text = lines.join("\n  ");
     let next = Vec::from_iter(remedies).join("; ");
     if is_fatal {
-        return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+        return Err(Failure::rejected(text, &next));
     }
     if !lines.is_empty() {
         session.warn(&format!("{text}\n  {next}"));

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
-use api::{Exit, Failure, v1::StatusResponse};
+use api::{Failure, v1::StatusResponse};
 
 use crate::{
     Report, Request, Session,
@@ -46,10 +46,9 @@ pub(crate) fn check(
                 || front.adds_site(site)
                 || closed.iter().any(|it| it.0.is_new && !is_optional(it))
             {
-                return Err(Failure::new(
-                    Exit::Rejected,
+                return Err(Failure::rejected(
                     text,
-                    Some(&format!("{allow}; then run the same command again")),
+                    &format!("{allow}; then run the same command again"),
                 ));
             }
             findings.closed_ports.push(format!(
@@ -96,7 +95,7 @@ fn check_peers(
         let allow = format!("allow TCP port 80 from {from} on {to}");
         if (peer.is_new || front.adds_site(site)) && !options.may_be_move() {
             let next = format!("{allow}; then run the same command again");
-            return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+            return Err(Failure::rejected(text, &next));
         }
         findings.closed_ports.push(format!("{text}, which may get no new certificate: {allow}"));
     }

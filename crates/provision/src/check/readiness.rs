@@ -53,7 +53,7 @@ pub(crate) fn without_front(plan: &Plan, service: &ServiceName) -> Failure {
         format!("{remedy}; or do without: `deployinator setup --service {service} --no-domain`");
     let text =
         format!("no host runs Caddy for {service}, so its site is down and its rollouts wait");
-    Failure::new(Exit::Failed, text, Some(&next))
+    Failure::failed(text, &next)
 }
 
 fn without_grant(host: &str, service: &str) -> Failure {
@@ -61,11 +61,7 @@ fn without_grant(host: &str, service: &str) -> Failure {
         "if you trust {host}: `deployinator secrets grant {host} --service {service}`; or skip it: \
          `deployinator hosts exclude {host} --service {service} --reason WHY`"
     );
-    Failure::new(
-        Exit::Failed,
-        format!("{host} has no grant for the secrets of {service}"),
-        Some(&next),
-    )
+    Failure::failed(format!("{host} has no grant for the secrets of {service}"), &next)
 }
 
 fn without_runc(plan: &HostPlan, status: &StatusResponse, findings: &Findings) -> Option<Failure> {
@@ -84,9 +80,8 @@ fn without_runc(plan: &HostPlan, status: &StatusResponse, findings: &Findings) -
         true => format!("install runc on {}, as the warning above says", host.name()),
         false => "run the same command with `--install`".to_owned(),
     };
-    Some(Failure::new(
-        Exit::Failed,
+    Some(Failure::failed(
         format!("{} lacks runc, which the image of {service} needs", host.name()),
-        Some(&next),
+        &next,
     ))
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
-use api::{Exit, Failure};
+use api::Failure;
 
 use crate::{
     Request, Session,
@@ -114,7 +114,7 @@ pub(crate) async fn check_jump_host(session: &Session, plans: &[HostPlan]) -> Re
          `--agent 127.0.0.1:{port}` to this command",
         first.host.ssh
     );
-    Err(Failure::new(Exit::Unavailable, text, Some(&next)))
+    Err(Failure::unavailable(text, &next))
 }
 
 /// Refuses a front host that cannot get Caddy, and notes the hosts that cannot get runc.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{Exit, Failure};
+use api::Failure;
 use model::Policy;
 
 use crate::{
@@ -23,7 +23,7 @@ pub async fn export(session: &Session) -> Result<String, Failure> {
         inspection.require_all()?;
         session.check_all_recorded()?;
         let text = format!("the settings of {} cannot be read", crate::join(unread));
-        return Err(Failure::new(Exit::Rejected, text, Some(crate::RECOVER_HINT)));
+        return Err(Failure::rejected(text, crate::RECOVER_HINT));
     }
     for name in unread {
         session.warn(&format!("{name} does not answer, so the file has its recorded settings"));
@@ -42,7 +42,7 @@ pub async fn export(session: &Session) -> Result<String, Failure> {
             let text = "another command is changing the fleet, or was interrupted";
             let next =
                 "wait for it, or repeat it; to keep the hosts as they are: `deployinator setup`";
-            return Err(Failure::new(Exit::Rejected, text, Some(next)));
+            return Err(Failure::rejected(text, next));
         }
         transaction.begin(session)?;
         transaction.commit(session, None)?;

@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api::{Exit, Failure};
+use api::Failure;
 use clap::Args;
 use model::HostId;
 
@@ -126,5 +126,5 @@ fn is_down(service: &api::v1::ServiceStatus) -> bool {
 }
 
 fn refuse<T>(text: impl Into<String>, next: &str) -> Result<T, Failure> {
-    Err(Failure::new(Exit::Rejected, text, Some(next)))
+    Err(Failure::rejected(text, next))
 }

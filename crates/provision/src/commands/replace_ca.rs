@@ -9,7 +9,7 @@ mod tests;
 
 use std::time::Duration;
 
-use api::{ClientError, Exit, Failure};
+use api::{ClientError, Failure};
 use atomicfile::PRIVATE;
 use tokio::time::sleep;
 
@@ -215,7 +215,7 @@ async fn verify(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
     });
     let cluster = answer.await?.map_err(|error| {
         let next = format!("if {} is banned, choose another name: `--admin NAME`", plan.admin);
-        Failure::new(Exit::Failed, error.to_string(), Some(&next))
+        Failure::failed(error.to_string(), &next)
     })?;
     let members = cluster.hosts.iter().filter_map(|it| it.host.parse().ok());
     let mut remaining = plan.skipped.clone();
@@ -236,5 +236,5 @@ async fn verify(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
             "name each as USER@HOST; or if it is gone, remove it: `deployinator recover --lost {first} --replace-ca`"
         ),
     };
-    Err(Failure::new(Exit::Failed, text, Some(&next)))
+    Err(Failure::failed(text, &next))
 }

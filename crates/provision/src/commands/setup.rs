@@ -6,7 +6,7 @@
 mod install;
 mod rebuild;
 
-use api::{Exit, Failure};
+use api::Failure;
 
 use crate::{
     Session,
@@ -129,7 +129,7 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
 }
 
 fn usage<T>(text: &str, next: &str) -> Result<T, Failure> {
-    Err(Failure::new(Exit::Usage, text, Some(next)))
+    Err(Failure::usage(text, next))
 }
 
 /// Also completes `args` with the hosts and services that follow from the file or the record.

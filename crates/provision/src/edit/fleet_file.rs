@@ -16,7 +16,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use api::{Exit, Failure};
+use api::Failure;
 use model::{HostId, ServiceName};
 use serde::Deserialize;
 use toml::{Spanned, Table, de::DeTable};
@@ -116,7 +116,7 @@ impl FleetFile {
     fn parse(path: &Path) -> Result<Self, Failure> {
         let text = ports::text::read_file(path, config::FILE_LIMIT_BYTES).map_err(|error| {
             let next = "name a file in the format of `deployinator setup --export`";
-            Failure::new(Exit::Usage, format!("read {}: {error}", path.display()), Some(next))
+            Failure::usage(format!("read {}: {error}", path.display()), next)
         })?;
         let invalid = |line, cause: &str| {
             let explanations = config::lookalikes::explanations(&text);
@@ -224,11 +224,7 @@ fn read_attachment(file: &Path, name: &Path) -> Result<Option<String>, String> {
 }
 
 fn refusal(path: &Path, line: usize, cause: &str) -> Failure {
-    Failure::new(
-        Exit::Rejected,
-        format!("{}:{line}: {cause}", path.display()),
-        Some("correct the file"),
-    )
+    Failure::rejected(format!("{}:{line}: {cause}", path.display()), "correct the file")
 }
 
 fn line_at(text: &str, offset: usize) -> usize {

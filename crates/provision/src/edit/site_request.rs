@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fs::File, net::IpAddr, path::Path};
 
-use api::{Exit, Failure};
+use api::Failure;
 use model::{HostId, ServiceName};
 
 use crate::{
@@ -114,7 +114,7 @@ impl SiteRequest {
                 join(&options.domains).replace(' ', "")
             );
         }
-        Err(Failure::new(Exit::Rejected, text, Some(&next)))
+        Err(Failure::rejected(text, &next))
     }
 
     /// Checks the request, and chooses the front hosts. `added` are the service's new hosts.
@@ -135,11 +135,7 @@ impl SiteRequest {
             .is_some_and(|pem| tls::Expiry::of_pem(pem).is_none() || pem.contains("PRIVATE KEY"))
         {
             let text = "--acme-root must have PEM certificates, and no private key";
-            return Err(Failure::new(
-                Exit::Usage,
-                text,
-                Some("name the root certificate of the ACME server"),
-            ));
+            return Err(Failure::usage(text, "name the root certificate of the ACME server"));
         }
 
         check_front_options(options, hosts, record, service)?;
@@ -189,11 +185,7 @@ fn read(file: &Path) -> Result<String, Failure> {
         Err(error) => Err(error.to_string()),
     };
     text.map_err(|cause| {
-        Failure::new(
-            Exit::Usage,
-            format!("read {}: {cause}", file.display()),
-            Some("name another file"),
-        )
+        Failure::usage(format!("read {}: {cause}", file.display()), "name another file")
     })
 }
 
@@ -230,7 +222,7 @@ fn service(args: &Setup, record: &FleetRecord) -> Result<ServiceName, Failure> {
                 "--port and the HTTPS options are for one service, of these: {}",
                 join(&candidates)
             );
-            Err(Failure::new(Exit::Usage, text, Some("name it with a single `--service NAME`")))
+            Err(Failure::usage(text, "name it with a single `--service NAME`"))
         }
     }
 }
@@ -247,11 +239,11 @@ fn check_front_options(
         {
             let text = format!("{flag} names no host of the fleet: {name}");
             let next = format!("name one of these: {}", join(hosts.iter().map(Host::name)));
-            return Err(Failure::new(Exit::Usage, text, Some(&next)));
+            return Err(Failure::usage(text, &next));
         }
         if !names.is_empty() && !has_domain {
             let text = format!("{flag} needs a site, and no host serves a domain of {service}");
-            return Err(Failure::new(Exit::Usage, text, Some("add `--domain DOMAIN`")));
+            return Err(Failure::usage(text, "add `--domain DOMAIN`"));
         }
     }
     Ok(())
@@ -313,9 +305,11 @@ async fn choose_fronts(
                 || added.contains(&host.name());
             (!is_target, !runs_it)
         });
-        fronts.push(best.ok_or_else(|| {
-            Failure::new(Exit::Usage, "--no-front leaves no host for the site", Some("omit it"))
-        })?);
+        fronts.push(
+            best.ok_or_else(|| {
+                Failure::usage("--no-front leaves no host for the site", "omit it")
+            })?,
+        );
     }
     let names: Vec<HostId> = fronts.iter().map(|(host, _)| host.name()).collect();
     let addresses = fronts.iter().flat_map(|(_, addresses)| addresses).copied().collect();
@@ -347,7 +341,7 @@ fn check_domain(
         let next = format!(
             "create an A or AAAA record with the public address of {name}, and wait until it resolves"
         );
-        return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+        return Err(Failure::rejected(text, &next));
     }
     // Only a warning: behind NAT or a floating address, the host does not know its public address.
     let foreign: Vec<_> = found.difference(own).collect();

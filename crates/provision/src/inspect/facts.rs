@@ -108,7 +108,7 @@ impl Host {
     }
 
     pub fn refusal(&self, cause: &str, next: &str) -> Failure {
-        Failure::new(api::Exit::Rejected, format!("{}: {cause}", self.ssh), Some(next))
+        Failure::rejected(format!("{}: {cause}", self.ssh), next)
     }
 }
 

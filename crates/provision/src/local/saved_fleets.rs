@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::{Exit, Failure};
+use api::Failure;
 use serde::{Deserialize, Serialize};
 
 use crate::inspect::facts::Facts;
@@ -126,9 +126,7 @@ impl Fleets {
             text => text.map_err(failed("read", &file))?,
         };
         let next = format!("recreate it: `deployinator fleets add {name} --agent ADDRESS`");
-        let broken = |why: &str| {
-            Failure::new(Exit::Usage, format!("read {}: {why}", file.display()), Some(&next))
-        };
+        let broken = |why: &str| Failure::usage(format!("read {}: {why}", file.display()), &next);
         let saved: SavedFleet =
             serde_json::from_str(&text).map_err(|error| broken(&error.to_string()))?;
         if saved.agents.is_empty() { Err(broken("it names no agent")) } else { Ok(saved) }
@@ -138,11 +136,7 @@ impl Fleets {
         let known = self.names().unwrap_or_default();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
         let next = format!("add it: `deployinator fleets add {name} --agent ADDRESS`");
-        Failure::new(
-            Exit::Usage,
-            format!("unknown fleet {name:?}; known fleets: {known}"),
-            Some(&next),
-        )
+        Failure::usage(format!("unknown fleet {name:?}; known fleets: {known}"), &next)
     }
 
     /// Saves a fleet, replacing any with the same name.
@@ -204,11 +198,7 @@ impl Fleets {
         let next = format!(
             "to save this one under another name, {rename_hint}; or if the fleet has a new CA, first forget the old entry: `deployinator fleets remove {name}`"
         );
-        Err(Failure::new(
-            Exit::Rejected,
-            format!("you have another fleet named {name}"),
-            Some(&next),
-        ))
+        Err(Failure::rejected(format!("you have another fleet named {name}"), &next))
     }
 
     /// The saved fleet that a host belongs to. Prefers `selected`, because a fleet can be saved
@@ -262,7 +252,7 @@ fn write(file: &Path, text: &str) -> Result<(), Failure> {
 fn failed(verb: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
     let action = format!("{verb} {}", path.display());
     let next = "fix that, or name agents with `--agent ADDRESS`";
-    move |error| Failure::new(Exit::Usage, format!("{action}: {error}"), Some(next))
+    move |error| Failure::usage(format!("{action}: {error}"), next)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use api::{Exit, Failure};
+use api::Failure;
 
 use super::{Inventory, Planner, checks::invalid};
 use crate::{
@@ -145,7 +145,7 @@ pub(super) fn check_inventory(inventory: &Inventory) -> Result<(), Failure> {
             } else {
                 continue;
             };
-            return Err(Failure::new(Exit::Rejected, cause, Some(next)));
+            return Err(Failure::rejected(cause, next));
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{Exit, Failure};
+use api::Failure;
 use model::{Policy, ServiceName, fleet::since};
 
 use super::{HostPlan, Planner};
@@ -35,7 +35,7 @@ impl Planner<'_> {
         plans: &[HostPlan],
     ) -> Result<BTreeSet<ServiceName>, Failure> {
         let services = || plans.iter().flat_map(|plan| &plan.settings.services);
-        let refuse = |text: String, next| Err(Failure::new(Exit::Rejected, text, Some(next)));
+        let refuse = |text: String, next| Err(Failure::rejected(text, next));
         if self.args.fast {
             if !self.has_level_5() {
                 return refuse(

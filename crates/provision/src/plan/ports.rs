@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{Exit, Failure};
+use api::Failure;
 use config::{Balancer, CheckBalancer, Service};
 use model::ServiceName;
 
@@ -130,11 +130,7 @@ impl Planner<'_> {
             .or_else(|| *self.args.project.get(name)?);
         let Some(port) = port else {
             let next = "run this in the project's folder, if its deployinator.toml has the port; or add `--port PORT`";
-            return Err(Failure::new(
-                Exit::Usage,
-                format!("Caddy needs the port of {name}"),
-                Some(next),
-            ));
+            return Err(Failure::usage(format!("Caddy needs the port of {name}"), next));
         };
 
         let is_changed =
@@ -145,11 +141,7 @@ impl Planner<'_> {
             let text = format!(
                 "{name} cannot listen on port {port}, because Caddy or another program does"
             );
-            return Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some("choose a free one, such as `--port 8080`"),
-            ));
+            return Err(Failure::rejected(text, "choose a free one, such as `--port 8080`"));
         }
         Ok(port)
     }

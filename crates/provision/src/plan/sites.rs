@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{Exit, Failure};
+use api::Failure;
 use model::ServiceName;
 
 use super::Planner;
@@ -48,7 +48,7 @@ impl Planner<'_> {
 
     fn edit_site(&self, request: &SiteRequest, record: &mut FleetRecord) -> Result<(), Failure> {
         let SiteRequest { service: name, options, .. } = request;
-        let refuse = |text: String, next: &str| Err(Failure::new(Exit::Rejected, text, Some(next)));
+        let refuse = |text: String, next: &str| Err(Failure::rejected(text, next));
         let changes_site = request.page.is_some() || !options.features.is_empty();
         let has_hosts = record.services.get(name).is_some_and(|it| !it.hosts.is_empty());
         if !request.fronts.is_empty() && !has_hosts {
@@ -143,10 +143,9 @@ impl Planner<'_> {
             let next = format!(
                 "choose another domain; or first give {owner} another: `deployinator setup --service {owner} --domain DOMAIN`"
             );
-            return Err(Failure::new(
-                Exit::Rejected,
+            return Err(Failure::rejected(
                 format!("{domain} is already a domain of {owner}"),
-                Some(&next),
+                &next,
             ));
         }
         Ok(())
@@ -182,11 +181,7 @@ fn set_fronts(request: &SiteRequest, site: &mut SiteRecord) -> Result<(), Failur
             request.service,
             join(&site.fronts)
         );
-        return Err(Failure::new(
-            Exit::Rejected,
-            text,
-            Some("name fewer, or drop one: `--no-front NAME`"),
-        ));
+        return Err(Failure::rejected(text, "name fewer, or drop one: `--no-front NAME`"));
     }
     Ok(())
 }

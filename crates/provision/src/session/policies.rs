@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::{
-    Client, Exit, Failure, Operation,
+    Client, Failure, Operation,
     v1::{Policy, SetPolicyRequest},
 };
 use model::{ServiceName, fleet::Operator};
@@ -48,7 +48,7 @@ impl Session {
         if text(&cluster::poll(self, advice, timeout, read).await?.0) != after {
             let cause = format!("the agents do not know all keys of the policy of {name}");
             let next = "upgrade them: `deployinator hosts upgrade`";
-            return Err(Failure::new(Exit::Failed, cause, Some(next)));
+            return Err(Failure::failed(cause, next));
         }
         Ok(())
     }

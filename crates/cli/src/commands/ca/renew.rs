@@ -30,11 +30,7 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
     // meant to lock out.
     if session.local.record.pending_ca.is_some() {
         let next = "finish it first: `deployinator ca replace`";
-        return Err(Failure::new(
-            Exit::Rejected,
-            "the replacement of the CA is unfinished",
-            Some(next),
-        ));
+        return Err(Failure::rejected("the replacement of the CA is unfinished", next));
     }
     let authority = session.local.authority().map_err(unchanged)?;
     let hosts = session.select(&args.filter.hosts).map_err(unchanged)?;

@@ -28,15 +28,11 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
     let to = args.to.filter(|path| path != Path::new("-"));
     if to.is_none() && context.json {
         let text = "back up the cluster: the backup and JSON cannot both go to standard output";
-        return Err(Failure::new(Exit::Usage, text, Some("add --to FILE, or omit --output json")));
+        return Err(Failure::usage(text, "add --to FILE, or omit --output json"));
     }
     if to.is_none() && io::stdout().is_terminal() {
         let text = "back up the cluster: refusing to write the backup to a terminal";
-        return Err(Failure::new(
-            Exit::Usage,
-            text,
-            Some("add --to FILE, or redirect standard output"),
-        ));
+        return Err(Failure::usage(text, "add --to FILE, or redirect standard output"));
     }
     let (metadata, file) = context.client.backup().await?;
     if String::from_utf8_lossy(&file).contains("?redacted") {

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use api::{
-    Client, Exit, Operation,
+    Client, Operation,
     v1::{self, HostPhase, ServiceStatus, StatusResponse},
 };
 use model::{HostId, ServiceName, fleet::Operator};
 use provision::{join, local::LocalState};
 use tokio::time::{Instant, sleep};
 
-use super::refusal;
 use crate::{
     args::DataArgs,
     commands::{
@@ -55,7 +54,10 @@ impl Location {
         let (client, listing) = host_data::list(context, service, &found.host).await?;
         if listing.folders.is_empty() && listing.obstacle.is_empty() {
             let text = format!("{} has no persistent folders on {}", service.service, found.host);
-            return Err(refusal(text, "list them as persistent in deployinator.toml, and push"));
+            return Err(Failure::rejected(
+                text,
+                "list them as persistent in deployinator.toml, and push",
+            ));
         }
 
         let mut services = context.client.status(None).await?.services;
@@ -106,7 +108,7 @@ impl Location {
         let next = format!(
             "omit --host. If {owner} is permanently gone, first run `deployinator hosts remove {owner} --reason WHY`"
         );
-        Err(refusal(text, &next))
+        Err(Failure::rejected(text, &next))
     }
 
     /// The agent stops a service by a drain, which a stuck host never begins.
@@ -116,7 +118,10 @@ impl Location {
         }
         let name = &self.target.service;
         let next = format!("first stop it: `deployinator stop {name} --reason WHY --wait`");
-        Err(refusal(format!("{name} is stuck on {}, and keeps trying to start", self.host), &next))
+        Err(Failure::rejected(
+            format!("{name} is stuck on {}, and keeps trying to start", self.host),
+            &next,
+        ))
     }
 
     /// Fails if the host would refuse a restore, so that nothing is stopped in vain.
@@ -126,7 +131,10 @@ impl Location {
         while let Some(obstacle) = self.obstacle(context).await? {
             if !self.stands_by || Instant::now() >= deadline {
                 let text = format!("{} cannot take the data: {obstacle}", self.host);
-                return Err(refusal(text, "once that has changed, run the same command again"));
+                return Err(Failure::rejected(
+                    text,
+                    "once that has changed, run the same command again",
+                ));
             }
             if obstacle != shown {
                 context.printer.pending(&self.target.host, &self.target.service, &obstacle);
@@ -228,7 +236,7 @@ fn starting(
             _ => {
                 let text = format!("{name} does not start on {host}");
                 let next = format!("see why: `deployinator status {name}`");
-                return Err(Failure::new(Exit::Failed, text, Some(&next)));
+                return Err(Failure::failed(text, &next));
             }
         }
     }
@@ -241,10 +249,9 @@ fn only_host(service: &ServiceStatus) -> Result<&v1::HostStatus, Failure> {
     match running[..] {
         [only] => Ok(only),
         [] => Err(without_data_host(service)),
-        _ => Err(Failure::new(
-            Exit::Usage,
+        _ => Err(Failure::usage(
             format!("{name} runs on {}", join(running.iter().map(|it| &it.host))),
-            Some("choose one with --host"),
+            "choose one with --host",
         )),
     }
 }
@@ -263,7 +270,7 @@ fn without_data_host(service: &ServiceStatus) -> Failure {
             "add it to {name} again (in a fleet from setup: `deployinator recover USER@{owner}`). Otherwise restore a backup"
         )
     };
-    refusal(
+    Failure::rejected(
         format!(
             "the data of {name} is on {owner}, which has left the service, or was reinstalled or restored"
         ),
@@ -283,5 +290,5 @@ pub(super) fn not_a_host(context: &Context, service: &ServiceStatus, host: &Host
     if service.data_host.is_some() {
         next.push_str(". It then stands by, and starts nothing until it gets the data");
     }
-    refusal(format!("{host} is not a host of {name}"), &next)
+    Failure::rejected(format!("{host} is not a host of {name}"), &next)
 }

@@ -8,7 +8,6 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     announce,
     location::{Location, not_a_host},
-    refusal,
     transfer::{self, QUEUED_CHUNKS, Transfer},
 };
 use crate::{
@@ -28,7 +27,7 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
              folders: `deployinator data save {name} --host HOST --to FILE`, then \
              `deployinator data restore {name} --host {to} --from FILE`"
         );
-        return Err(refusal(format!("{name} does not keep its data on one host"), &next));
+        return Err(Failure::rejected(format!("{name} does not keep its data on one host"), &next));
     }
     let source = Location::find(context, &service, None).await?;
     let services = source.services();
@@ -50,7 +49,10 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
             "the folders belong to {services} on {from}, but to {} on {to}",
             target.services()
         );
-        return Err(refusal(text, "try again once both hosts have the same release and accounts"));
+        return Err(Failure::rejected(
+            text,
+            "try again once both hosts have the same release and accounts",
+        ));
     }
     host_data::warn_of_unused(name, from.as_str(), &source.listing);
     if service.host(from.as_str()).is_some_and(|it| it.parked.is_some() && !it.is_transferring()) {
@@ -85,7 +87,7 @@ fn check_can_start(context: &Context, service: &ServiceStatus, to: &HostId) -> R
     } else {
         return Ok(());
     };
-    Err(refusal(format!("{to} would not start {name}"), &next))
+    Err(Failure::rejected(format!("{to} would not start {name}"), &next))
 }
 
 async fn copy_and_switch(
@@ -104,7 +106,7 @@ async fn copy_and_switch(
     let service = super::service(context, &args.common).await?;
     if service.data_host.as_deref() != Some(source.host.as_str()) {
         let text = format!("the data has left {} meanwhile", source.host);
-        return Err(refusal(text, "run the same command again"));
+        return Err(Failure::rejected(text, "run the same command again"));
     }
 
     context.printer.pending(args.to.as_str(), &service.service, "receiving the data");

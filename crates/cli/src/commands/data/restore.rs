@@ -9,7 +9,7 @@ use std::{
     path::Path,
 };
 
-use api::{DATA_CHUNK_BYTES, Exit, v1::ServiceStatus};
+use api::{DATA_CHUNK_BYTES, v1::ServiceStatus};
 use config::Definition;
 use model::{HostId, Release};
 use provision::join;
@@ -25,7 +25,7 @@ use crate::{args::RestoreData, commands::Context, failure::Failure};
 pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8, Failure> {
     let unreadable = |error: io::Error| {
         let text = format!("read {}: {error}", args.from.clone().unwrap_or_default().display());
-        Failure::new(Exit::Usage, text, Some("name a tar archive with --from"))
+        Failure::usage(text, "name a tar archive with --from")
     };
     let archive = args.from.as_deref().map(open).transpose().map_err(unreadable)?;
 

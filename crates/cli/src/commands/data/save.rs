@@ -27,7 +27,7 @@ pub(super) async fn run(context: &mut Context, args: &SaveData) -> Result<u8, Fa
     let is_stdout = args.to == Path::new("-");
     let name = if is_stdout { "standard output".to_owned() } else { args.to.display().to_string() };
     let unusable = |error: io::Error| {
-        Failure::new(Exit::Usage, format!("write to {name}: {error}"), Some("choose another --to"))
+        Failure::usage(format!("write to {name}: {error}"), "choose another --to")
     };
     let stdout = is_stdout.then(take_stdout).transpose().map_err(unusable)?;
     if !is_stdout && args.to.symlink_metadata().is_ok() {

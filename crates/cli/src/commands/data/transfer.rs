@@ -1,7 +1,7 @@
 //! Follows the stream of a save or restore, and shows its progress.
 
 use api::{
-    DataStream, Exit,
+    DataStream,
     v1::{self, data_response::Item},
 };
 use model::StageProgress;
@@ -79,7 +79,7 @@ impl<'a> Transfer<'a> {
             }
         }
         let text = format!("{host} has ended the transfer without a result");
-        Err(Failure::new(Exit::Unavailable, text, Some("run the same command again")))
+        Err(Failure::unavailable(text, "run the same command again"))
     }
 }
 

@@ -8,7 +8,6 @@ use std::{
     path::Path,
 };
 
-use api::Exit;
 use provision::{
     join,
     local::{LocalState, RECORD_FILE, Record, certificates_folder, failed, lock},
@@ -34,11 +33,7 @@ pub(super) fn run(
         fs::read_to_string(copy.join(file)).map_err(|error| {
             let next =
                 "name a copy of ~/.config/deployinator/setup/FLEET from the machine that ran setup";
-            Failure::new(
-                Exit::Usage,
-                format!("read {}: {error}", copy.join(file).display()),
-                Some(next),
-            )
+            Failure::usage(format!("read {}: {error}", copy.join(file).display()), next)
         })
     };
     let mut record: Record = serde_json::from_str(&read(RECORD_FILE)?)
@@ -50,14 +45,13 @@ pub(super) fn run(
     let has_joined = fleets.replaceable(name, &ca, "give that name in place of FLEET")?.is_some();
     if fs::read_to_string(folder.join("ca/ca.crt")).is_ok_and(|own| !ca.contains(own.trim())) {
         let text = format!("{} has the CA of another fleet", folder.display());
-        return Err(Failure::new(Exit::Rejected, text, Some("choose another name for this one")));
+        return Err(Failure::rejected(text, "choose another name for this one"));
     }
     if !has_joined && !copy.join("people").join(record.admin.as_str()).join("tls.key").exists() {
         let next = "first get a certificate of your own from an admin: `deployinator people join`";
-        return Err(Failure::new(
-            Exit::Rejected,
+        return Err(Failure::rejected(
             format!("{} has no key of {}", copy.display(), record.admin),
-            Some(next),
+            next,
         ));
     }
     if dry_run {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{Exit, v1::StatusResponse};
+use api::v1::StatusResponse;
 use provision::{
     Change, Edit, Host, Scope, Session, collect_all,
     files::{self, ConfigFiles},
@@ -75,7 +75,7 @@ fn file_name(args: &Configure) -> Result<String, Failure> {
             "{}: the name must end in .toml, and have only letters, digits, `-`, `_` and `.`",
             args.file.display()
         );
-        return Err(Failure::new(Exit::Usage, text, Some("rename the file")));
+        return Err(Failure::usage(text, "rename the file"));
     }
     let (text, next) = if files::is_generated(name) {
         (format!("setup maintains {name}"), "override its keys in a file with another name")
@@ -87,16 +87,12 @@ fn file_name(args: &Configure) -> Result<String, Failure> {
     } else {
         return Ok(name.to_owned());
     };
-    Err(Failure::new(Exit::Usage, text, Some(next)))
+    Err(Failure::usage(text, next))
 }
 
 fn read(args: &Configure) -> Result<String, Failure> {
     let failed = |cause| {
-        Failure::new(
-            Exit::Usage,
-            format!("read {}: {cause}", args.file.display()),
-            Some("name a TOML file"),
-        )
+        Failure::usage(format!("read {}: {cause}", args.file.display()), "name a TOML file")
     };
     let text = input::text(&args.file).map_err(failed)?;
     if text.len() > config::FILE_LIMIT_BYTES {
@@ -112,11 +108,7 @@ fn select(session: &Session, args: &Configure, name: &str) -> Result<Vec<Host>, 
         hosts.retain(|host| host.facts.files.services().contains(service.as_str()));
         if hosts.is_empty() {
             let text = format!("none of the hosts runs {service}");
-            return Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some("list their services: `deployinator hosts list`"),
-            ));
+            return Err(Failure::rejected(text, "list their services: `deployinator hosts list`"));
         }
     }
     if args.remove && hosts.iter().all(|host| !host.facts.files.0.contains_key(name)) {

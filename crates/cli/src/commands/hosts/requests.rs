@@ -40,11 +40,7 @@ pub(super) async fn run(context: &mut Context, args: &Requests) -> Result<u8, Fa
         let service_suffix =
             args.service.as_ref().map(|service| format!(" of {service}")).unwrap_or_default();
         let next = "for a service with a domain, start one: `deployinator setup --service NAME --access-log`";
-        return Err(Failure::new(
-            Exit::Rejected,
-            format!("no host has an access log{service_suffix}"),
-            Some(next),
-        ));
+        return Err(Failure::rejected(format!("no host has an access log{service_suffix}"), next));
     }
     Ok(0)
 }

@@ -65,7 +65,7 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
     if !args.yes {
         let text = [action.clone()].into_iter().chain(effects).collect::<Vec<_>>().join("\n  ");
         if !confirm::can_prompt() {
-            return Err(Failure::new(Exit::Usage, text, Some("add --yes to confirm")));
+            return Err(Failure::usage(text, "add --yes to confirm"));
         }
         warn(&text);
         confirm::prompt(&action)?;
@@ -94,11 +94,11 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
             "run the same command when SSH reaches them. If they are gone, run `deployinator fleets remove {fleet}`, and delete {}",
             session.local.folder.display()
         );
-        return Err(Failure::new(Exit::Failed, text, Some(&next)));
+        return Err(Failure::failed(text, &next));
     }
     if let Some(mut change) = change {
         let next = "fix the cause; then update the lists of hosts: `deployinator setup`";
-        let failed = |failure: Failure| Failure::new(Exit::Failed, failure.text, Some(next));
+        let failed = |failure: Failure| Failure::failed(failure.text, next);
         change.finish(&mut session).await.map_err(failed)?;
         change.verify(&session).await.map_err(failed)?;
     } else {

@@ -2,8 +2,6 @@
 
 use std::{fs, path::Path};
 
-use api::Exit;
-
 use super::project::Artifact;
 use crate::{
     commands::shared::folder::{Folder, IGNORE_FILE, MAX_LISTED_CREDENTIALS, list_paths, secrets},
@@ -26,7 +24,7 @@ pub(super) fn write(root: &Path, artifact: &Artifact) -> Result<Vec<String>, Fai
     }
     fs::write(&file, render(&Folder::open(root, &[])?)).map_err(|error| {
         let next = "before you push this folder, list .git and its credentials in that file";
-        Failure::new(Exit::Failed, format!("write {IGNORE_FILE}: {error}"), Some(next))
+        Failure::failed(format!("write {IGNORE_FILE}: {error}"), next)
     })?;
 
     let folder = Folder::open(root, &[])?;

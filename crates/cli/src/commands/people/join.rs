@@ -85,7 +85,7 @@ fn ask_for_file() -> Option<PathBuf> {
 fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Failure> {
     let invalid = |cause: String| {
         let next = "name the file that the admin has sent you: `deployinator people join FILE`";
-        Failure::new(Exit::Usage, format!("read {}: {cause}", file.display()), Some(next))
+        Failure::usage(format!("read {}: {cause}", file.display()), next)
     };
     let invitation: Invitation = serde_json::from_str(&input::text(file).map_err(invalid)?)
         .map_err(|error| invalid(format!("it is not an invitation: {error}")))?;
@@ -95,10 +95,9 @@ fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Fail
     let key_file = find_key(fleets, public).ok_or_else(|| {
         let next =
             "run `deployinator people join` on this machine, and ask the admin to use the key that it prints";
-        Failure::new(
-            Exit::Rejected,
+        Failure::rejected(
             format!("{} is for a key that is not on this machine", file.display()),
-            Some(next),
+            next,
         )
     })?;
     let earlier = fleets.replaceable(name, &invitation.ca, "add `--fleet NAME`")?;

@@ -40,7 +40,7 @@ pub(super) fn sections(text: &str) -> Vec<(ServiceName, String)> {
 pub(super) fn with_key(policy: &str, key: &str, value: &str) -> Result<String, Failure> {
     let invalid = || {
         let next = "edit a copy of the whole policy: `deployinator policy show`";
-        Failure::new(Exit::Usage, format!("{key} cannot be set on its own"), Some(next))
+        Failure::usage(format!("{key} cannot be set on its own"), next)
     };
     let mut root: Table = policy.parse().map_err(|_| invalid())?;
     let (table, name) = match key.split_once('.') {

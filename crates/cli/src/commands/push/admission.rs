@@ -56,7 +56,7 @@ pub(super) async fn check_local(
                 owner,
                 application: name.clone(),
             };
-            return Err(Failure::new(Exit::Rejected, format!("push: {refusal}"), Some(&next)));
+            return Err(Failure::rejected(format!("push: {refusal}"), &next));
         }
     }
     Ok(())
@@ -64,7 +64,7 @@ pub(super) async fn check_local(
 
 fn too_new(key: NewKey) -> Failure {
     let next = "list the agents' levels: `deployinator hosts list`";
-    Failure::new(Exit::Rejected, key.refusal("upgrade all agents"), Some(next))
+    Failure::rejected(key.refusal("upgrade all agents"), next)
 }
 
 /// Rewrites an older agent's "unknown key" error as advice to upgrade, for releases that the CLI

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use api::{
-    Client, Exit,
+    Client,
     v1::{Provenance, Release, ServiceStatus},
 };
 use model::{ReleaseId, ServiceName, StageProgress, fleet::since};
@@ -35,11 +35,7 @@ impl Promotion {
         named: &[ServiceName],
     ) -> Result<Self, Failure> {
         if named.iter().any(ServiceName::is_system) {
-            return Err(Failure::new(
-                Exit::Usage,
-                "--from-fleet is for services",
-                Some("push the system's path"),
-            ));
+            return Err(Failure::usage("--from-fleet is for services", "push the system's path"));
         }
         let client = connection::client_of(fleet, &context.options).await?.for_printing().brief();
         Self::read(client, fleet, named).await.map_err(|failure| in_fleet(fleet, failure))
@@ -60,7 +56,10 @@ impl Promotion {
         let release_of = |name: &ServiceName| {
             let service = status.service(name.as_str());
             serving_release(service.ok_or_else(|| {
-                refusal(format!("it has no service {name}"), "name a service that both fleets have")
+                Failure::rejected(
+                    format!("it has no service {name}"),
+                    "name a service that both fleets have",
+                )
             })?)
         };
         let releases = services.iter().map(release_of).collect::<Result<Vec<_>, _>>()?;
@@ -68,7 +67,7 @@ impl Promotion {
             services.iter().zip(&releases).find(|(_, release)| release.id != releases[0].id)
         {
             let text = format!("{} and {other} run different releases", services[0]);
-            return Err(refusal(text, "promote one of them at a time, with --service"));
+            return Err(Failure::rejected(text, "promote one of them at a time, with --service"));
         }
         let history = client.history(&services[0], 0).await?.rollouts.into_iter();
         let mut pushes = history
@@ -103,7 +102,7 @@ impl Promotion {
         let mut download = download.map_err(|error| in_fleet(&self.fleet, error.into()))?;
         let interrupted = |why| {
             let text = format!("fleet {}: the download broke off: {why}", self.fleet);
-            Failure::new(Exit::Unavailable, text, Some("nothing was pushed: push again"))
+            Failure::unavailable(text, "nothing was pushed: push again")
         };
         let mut parcel = tempfile::tempfile().map_err(scratch_failure)?;
         let mut meter = ProgressMeter::begin();
@@ -135,7 +134,7 @@ fn serving_release(service: &ServiceStatus) -> Result<&Release, Failure> {
     let name = &service.service;
     let release = service.completed.as_ref();
     let release = release.ok_or_else(|| {
-        refusal(format!("{name} has no completed release"), "deploy one there first")
+        Failure::rejected(format!("{name} has no completed release"), "deploy one there first")
     })?;
     let mut included = service.hosts.iter().filter(|host| host.is_included());
     let is_other = |other: Option<&Release>| other.is_some_and(|other| other.id != release.id);
@@ -143,13 +142,12 @@ fn serving_release(service: &ServiceStatus) -> Result<&Release, Failure> {
     if is_mixed || service.active.as_ref().is_some_and(|active| is_other(active.target.as_ref())) {
         let text =
             format!("{name} has no single serving release, because a rollout has not finished");
-        return Err(refusal(text, "let it complete there, or roll it back, and push again"));
+        return Err(Failure::rejected(
+            text,
+            "let it complete there, or roll it back, and push again",
+        ));
     }
     Ok(release)
-}
-
-fn refusal(text: String, next: &str) -> Failure {
-    Failure::new(Exit::Rejected, text, Some(next))
 }
 
 fn in_fleet(fleet: &str, failure: Failure) -> Failure {

@@ -3,10 +3,7 @@
 
 use std::path::Path;
 
-use api::{
-    Exit,
-    v1::{PushRequest, StatusResponse},
-};
+use api::v1::{PushRequest, StatusResponse};
 use model::{ServiceName, fleet::since};
 
 use super::{Local, Origin, upload::image, wait_for_fetch};
@@ -58,10 +55,9 @@ pub(super) async fn choose(
                 "a service is required, because the release has no {} that names any",
                 manifest::FILE
             );
-            return Err(Failure::new(
-                Exit::Usage,
+            return Err(Failure::usage(
                 text,
-                Some("add the project's file to the release, or pass --service"),
+                "add the project's file to the release, or pass --service",
             ));
         }
         return Ok(services);
@@ -86,7 +82,7 @@ fn in_directory(path: &str) -> Result<Vec<ServiceName>, Failure> {
     match application::defined_in(root) {
         Err(error) if is_readable => {
             let text = format!("push {path}: {}: {}", manifest::FILE, error.problem);
-            Err(Failure::new(Exit::Rejected, text, Some(error.hint)))
+            Err(Failure::rejected(text, error.hint))
         }
         defined => Ok(defined.unwrap_or_default()),
     }

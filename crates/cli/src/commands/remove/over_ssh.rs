@@ -163,7 +163,7 @@ impl ManagedHosts {
         self.change.verify(&self.session).await.map(drop).map_err(|failure| {
             let text = format!("the removal is complete, but: {}", failure.text);
             let next = "repair that site: `deployinator setup`, which names the next step";
-            Failure::new(api::Exit::Failed, text, Some(next))
+            Failure::failed(text, next)
         })
     }
 

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{
-    Exit,
-    v1::{HostStatus, ServiceSecrets, ServiceStatus, StatusResponse},
-};
+use api::v1::{HostStatus, ServiceSecrets, ServiceStatus, StatusResponse};
 use model::{
     Role, ServiceName,
     fleet::{Rejection, since},
@@ -32,11 +29,7 @@ pub(super) struct Plan<'a> {
 impl<'a> Plan<'a> {
     pub(super) async fn make(context: &Context, args: &'a Remove) -> Result<Self, Failure> {
         if args.services.iter().any(ServiceName::is_system) {
-            return Err(Failure::new(
-                Exit::Usage,
-                "@system cannot be removed",
-                Some("name only services"),
-            ));
+            return Err(Failure::usage("@system cannot be removed", "name only services"));
         }
         let status = context.client.status(None).await?;
         check_quorum(&status, "remove")?;
@@ -142,7 +135,7 @@ impl<'a> Plan<'a> {
             "run {stop}, delete the service from the hosts' files or your NixOS or Terraform \
              configuration, reload the agents, and repeat this command. If setup made the fleet, run it on that machine instead"
         );
-        Err(Failure::new(Exit::Rejected, text, Some(&next)))
+        Err(Failure::rejected(text, &next))
     }
 
     /// Checks early that the caller is an admin. The fleet would check that only after the services
@@ -155,11 +148,7 @@ impl<'a> Plan<'a> {
             return Ok(());
         }
         let text = format!("the role admin is required to remove {}", join(&self.args.services));
-        Err(Failure::new(
-            Exit::Rejected,
-            text,
-            Some("ask an admin; `deployinator whoami` shows your role"),
-        ))
+        Err(Failure::rejected(text, "ask an admin; `deployinator whoami` shows your role"))
     }
 
     async fn check_hosts(&self, context: &Context) -> Result<(), Failure> {
@@ -167,22 +156,14 @@ impl<'a> Plan<'a> {
         let mut named = self.args.filter.hosts.iter();
         if let Some(unknown) = named.find(|name| known.iter().all(|it| it.host != name.as_str())) {
             let text = format!("host {unknown} is not in the fleet");
-            return Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some("list the hosts: `deployinator hosts list`"),
-            ));
+            return Err(Failure::rejected(text, "list the hosts: `deployinator hosts list`"));
         }
         let silent = self.declarations(&self.status).find(|(_, host)| host.silent_ms.is_some());
         let Some((service, HostStatus { host, .. })) = silent else { return Ok(()) };
         let next = format!(
             "start its agent; if it is gone permanently: `deployinator hosts remove {host} --reason WHY`"
         );
-        Err(Failure::new(
-            Exit::Rejected,
-            format!("{host} is unreachable, and may still run {service}"),
-            Some(&next),
-        ))
+        Err(Failure::rejected(format!("{host} is unreachable, and may still run {service}"), &next))
     }
 
     fn check_idle(&self, name: &ServiceName, service: &ServiceStatus) -> Result<(), Failure> {
@@ -223,7 +204,7 @@ impl<'a> Plan<'a> {
                 None => return Ok(()),
             },
         };
-        Err(Failure::new(Exit::Rejected, text, Some(&next)))
+        Err(Failure::rejected(text, &next))
     }
 
     fn effects_of(&self, name: &ServiceName, service: &ServiceStatus) -> Vec<String> {

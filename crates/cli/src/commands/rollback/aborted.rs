@@ -134,5 +134,5 @@ fn returning_hosts(service: &ServiceStatus) -> Result<Vec<Pending>, Failure> {
 fn unknown_result(push: RolloutId, cause: &str) -> Failure {
     let text = format!("{push} was aborted, but the result is unknown: {cause}");
     let next = "a retry could go back a second release, so check first: `deployinator status`";
-    Failure::new(Exit::Unavailable, text, Some(next))
+    Failure::unavailable(text, next)
 }

@@ -172,10 +172,9 @@ async fn check_may_quarantine(context: &Context) -> Result<(), Failure> {
         "roll back with --quarantine: {} is known here as {}, and this needs operator; nothing was changed",
         caller.name, caller.role
     );
-    Err(Failure::new(
-        Exit::Rejected,
+    Err(Failure::rejected(
         text,
-        Some("roll back without --quarantine, and ask an operator to add the quarantine"),
+        "roll back without --quarantine, and ask an operator to add the quarantine",
     ))
 }
 
@@ -240,10 +239,9 @@ async fn push(
     let found = found.release.unwrap_or_default().id;
     if found != *id {
         let next = "push a directory with the same content, or upgrade the agents first";
-        return Err(Failure::new(
-            Exit::Rejected,
+        return Err(Failure::rejected(
             format!("{action}, and {source} now contains {found}"),
-            Some(next),
+            next,
         ));
     }
     Ok(context.client.push(push).await?)

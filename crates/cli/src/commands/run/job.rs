@@ -123,7 +123,7 @@ async fn explain_refusal(
         );
         let next =
             format!("omit --host, or choose another host from `deployinator status {service}`");
-        return Failure::new(Exit::Rejected, text, Some(&next));
+        return Failure::rejected(text, &next);
     }
     let status = client.status(Some(service)).await.ok();
     let lock = status
@@ -135,7 +135,7 @@ async fn explain_refusal(
         }
         None => format!("see what the job waits for: `deployinator status {service}`"),
     };
-    Failure::new(Exit::Rejected, text, Some(&next))
+    Failure::rejected(text, &next)
 }
 
 async fn find_service(
@@ -156,14 +156,14 @@ async fn find_service(
     let mut owners: Vec<ServiceName> = owners.filter_map(|it| it.service.parse().ok()).collect();
     if owners.len() > 1 {
         let text = format!("several services have a job {job}: {}", join(&owners));
-        return Err(Failure::new(Exit::Usage, text, Some("name one with --service")));
+        return Err(Failure::usage(text, "name one with --service"));
     }
     owners.pop().ok_or_else(|| {
         let known = join(status.services.iter().flat_map(|it| &it.jobs).map(|it| &it.job));
         let known = if known.is_empty() { known } else { format!("; the jobs are: {known}") };
         let next =
             format!("check the name and the service, or push a release that has [job.{job}]");
-        Failure::new(Exit::Rejected, format!("no job {job} is deployed{known}"), Some(&next))
+        Failure::rejected(format!("no job {job} is deployed{known}"), &next)
     })
 }
 
@@ -278,11 +278,7 @@ impl GrantedRun<'_> {
                     self.result(&service).filter(|it| it.outcome() == JobOutcome::NotStarted)
                 {
                     let next = "fix the cause and run it again, or choose another host with --host; the job's files stay behind";
-                    return Err(Failure::new(
-                        Exit::Rejected,
-                        format!("the job {} {result}", self.job),
-                        Some(next),
-                    ));
+                    return Err(Failure::rejected(format!("the job {} {result}", self.job), next));
                 }
                 let Some(lock) = self.lock(&service).filter(|lock| !condition(lock)) else {
                     return Ok(service);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use api::{Exit, v1};
+use api::v1;
 use futures_util::future::join_all;
 use model::ServiceName;
 
@@ -74,20 +74,15 @@ pub(super) async fn send(
             let next = format!(
                 "grant them to the hosts that you trust: `deployinator secrets grant HOST --service {service}`"
             );
-            Err(Failure::new(
-                Exit::Rejected,
-                format!("no host may have the secrets of {service}"),
-                Some(&next),
-            ))
+            Err(Failure::rejected(format!("no host may have the secrets of {service}"), &next))
         }
     }
 }
 
 fn needs_tls() -> Failure {
-    Failure::new(
-        Exit::Rejected,
+    Failure::rejected(
         "secrets need TLS, except on loopback",
-        Some("set transport.tls on all hosts, and use --tls"),
+        "set transport.tls on all hosts, and use --tls",
     )
 }
 
@@ -112,7 +107,7 @@ pub(super) async fn wait(context: &mut Context, service: &ServiceName) -> Result
             let next = format!(
                 "keep your copy, and see why: `deployinator secrets list --service {service}`"
             );
-            return Err(Failure::new(Exit::Unavailable, text, Some(&next)));
+            return Err(Failure::unavailable(text, &next));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

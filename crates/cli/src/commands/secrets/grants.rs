@@ -118,11 +118,7 @@ pub(super) async fn change(
     if let Some(host) = hosts.iter().find(|host| !secrets.iter().any(|service| runs(service, host)))
     {
         let text = format!("{host} is not a host of {}", list(&names));
-        return Err(Failure::new(
-            Exit::Rejected,
-            text,
-            Some("list the hosts: `deployinator hosts list`"),
-        ));
+        return Err(Failure::rejected(text, "list the hosts: `deployinator hosts list`"));
     }
     let mut lines = Vec::new();
     let mut revision = Revision::default();

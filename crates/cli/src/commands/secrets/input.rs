@@ -25,7 +25,7 @@ fn value_in_arguments() -> Failure {
     let text =
         "a value cannot be an argument, because shell histories and process lists show those";
     let next = "give only the name, and type the value at the prompt or pipe it in. Name a service with --service";
-    Failure::new(Exit::Usage, text, Some(next))
+    Failure::usage(text, next)
 }
 
 /// Refuses a value in the arguments, without repeating it.
@@ -33,15 +33,13 @@ pub(super) fn check_arguments(name: &str, rest: &[String]) -> Result<(), Failure
     if name.contains('=') || !rest.is_empty() {
         return Err(value_in_arguments());
     }
-    secrets::check_name(name)
-        .map_err(|problem| Failure::new(Exit::Usage, problem, Some("choose another name")))
+    secrets::check_name(name).map_err(|problem| Failure::usage(problem, "choose another name"))
 }
 
 /// One value. The final line break of piped input is not a part of it.
 pub(super) fn value(name: &str) -> Result<BTreeMap<String, String>, Failure> {
-    let failed = |why: &str, next| {
-        Failure::new(Exit::Rejected, format!("read the value of {name}: {why}"), Some(next))
-    };
+    let failed =
+        |why: &str, next| Failure::rejected(format!("read the value of {name}: {why}"), next);
     let text = match io::stdin().is_terminal() {
         true => prompt(name)?,
         false => input::exact_text(Path::new("-"))
@@ -71,13 +69,12 @@ pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
     if input::is_stdin(path) && io::stdin().is_terminal() {
         let next =
             "name a file, or pipe one in. To type one value: `deployinator secrets set NAME`";
-        return Err(Failure::new(Exit::Usage, "secrets import: there is no input", Some(next)));
+        return Err(Failure::usage("secrets import: there is no input", next));
     }
     let failed = |why: String| {
-        Failure::new(
-            Exit::Rejected,
+        Failure::rejected(
             format!("import {source}: {why}"),
-            Some("nothing was changed; correct the input"),
+            "nothing was changed; correct the input",
         )
     };
     let parsed = dotenv::parse(&input::exact_text(path).map_err(failed)?).map_err(failed)?;

@@ -52,7 +52,7 @@ impl Context {
             [only] => Ok(only.clone()),
             several => {
                 let text = format!("a service is required; this could apply to {}", list(several));
-                Err(Failure::new(Exit::Usage, text, Some("name one with --service")))
+                Err(Failure::usage(text, "name one with --service"))
             }
         }
     }
@@ -129,11 +129,7 @@ pub(crate) fn keep_project(status: &mut StatusResponse) {
 pub(crate) fn project_services() -> Result<Vec<ServiceName>, Failure> {
     defined_in(Path::new(".")).map_err(|error| {
         let text = format!("{}: {}", manifest::FILE, error.problem);
-        Failure::new(
-            Exit::Rejected,
-            text,
-            Some("correct the file, or name the services with --service"),
-        )
+        Failure::rejected(text, "correct the file, or name the services with --service")
     })
 }
 
@@ -192,7 +188,7 @@ pub(crate) fn check_owner(
                 api::refusal::second_application_hint(service, &owner, &application)
             );
         }
-        return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+        return Err(Failure::rejected(text, &next));
     }
     Ok(())
 }
@@ -287,7 +283,7 @@ pub(crate) fn with_hosts(
     let next = format!(
         "add the service to a host: `deployinator setup HOST --service {first}`. If the fleet already runs this application, use the fleet's names in the file"
     );
-    Err(Failure::new(Exit::Rejected, text, Some(&next)))
+    Err(Failure::rejected(text, &next))
 }
 
 /// The services that were deployed from one definition: those of the project in the current

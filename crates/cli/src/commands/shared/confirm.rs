@@ -36,7 +36,7 @@ impl Override {
             let text =
                 format!("{action}: confirmation is required, and there is no terminal to ask on");
             let next = format!("make sure that {assumption}, then add --yes. Effect: {risk}");
-            return Err(Failure::new(Exit::Usage, text, Some(&next)));
+            return Err(Failure::usage(text, &next));
         }
         let mut err = std::io::stderr().lock();
         // Write errors are ignored. The override is recorded in the event log regardless.

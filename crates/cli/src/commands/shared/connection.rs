@@ -2,7 +2,7 @@
 
 use std::{env, os::unix::net::UnixStream};
 
-use api::{Client, Exit};
+use api::Client;
 use provision::saved_fleets::{Fleets, SavedFleet};
 
 use super::discovery;
@@ -101,7 +101,7 @@ pub(crate) fn token(common: &GlobalOptions) -> Result<Option<Token>, Failure> {
     source
         .map(|source| source.parse())
         .transpose()
-        .map_err(|why| Failure::new(Exit::Usage, format!("--oidc: {why}"), Some(next)))
+        .map_err(|why| Failure::usage(format!("--oidc: {why}"), next))
 }
 
 pub(crate) fn tls_source(common: &GlobalOptions) -> Option<TlsSource> {
@@ -161,13 +161,9 @@ fn credential_options(common: &GlobalOptions) -> String {
 pub(crate) fn saved_fleets() -> Result<Fleets, Failure> {
     let next = "set HOME, or name agents with `--agent ADDRESS`";
     let text = "no configuration folder to store fleets in";
-    Fleets::for_current_user().ok_or_else(|| Failure::new(Exit::Usage, text, Some(next)))
+    Fleets::for_current_user().ok_or_else(|| Failure::usage(text, next))
 }
 
 pub(crate) fn invalid_agents(why: String) -> Failure {
-    Failure::new(
-        Exit::Usage,
-        why,
-        Some("name agents as `--agent h1,h2` or `--agent 10.0.0.1:7100`"),
-    )
+    Failure::usage(why, "name agents as `--agent h1,h2` or `--agent 10.0.0.1:7100`")
 }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use api::{Address, Exit};
+use api::Address;
 
 use crate::{
     args::{Agents, Ec2Cluster},
@@ -51,7 +51,7 @@ async fn find(target: &Ec2Cluster) -> Result<Vec<Address>, Failure> {
             }
             false => "check the cluster's name, AWS_REGION and AWS_PROFILE",
         };
-        return Err(Failure::new(Exit::Unavailable, text, Some(next)));
+        return Err(Failure::unavailable(text, next));
     }
     Ok(found
         .iter()
@@ -70,7 +70,7 @@ async fn instances(target: &Ec2Cluster) -> Result<(String, Vec<SocketAddr>), Fai
     let session = aws::Session::open(None).await;
     let Some(region) = session.region() else {
         let text = format!("find the instances of {}: the AWS region is unknown", target.cluster);
-        return Err(Failure::new(Exit::Usage, text, Some("set AWS_REGION")));
+        return Err(Failure::usage(text, "set AWS_REGION"));
     };
     // This error says how to sign in.
     let credentials = session.own_credentials().await;
@@ -89,7 +89,7 @@ async fn instances(target: &Ec2Cluster) -> Result<(String, Vec<SocketAddr>), Fai
             }
             _ => "try again, or name an agent's address with --agent",
         };
-        Failure::new(Exit::Unavailable, Chain(&fault).to_string(), Some(next))
+        Failure::unavailable(Chain(&fault).to_string(), next)
     })?;
     listed.sort_by_key(|instance| instance.launched);
     Ok((region.to_owned(), ports::inventory::present(&listed).collect()))
@@ -98,5 +98,5 @@ async fn instances(target: &Ec2Cluster) -> Result<(String, Vec<SocketAddr>), Fai
 #[cfg(not(feature = "aws"))]
 async fn instances(tagged: &Ec2Cluster) -> Result<(String, Vec<SocketAddr>), Failure> {
     let text = format!("find the instances of {}: this build has no AWS support", tagged.cluster);
-    Err(Failure::new(Exit::Usage, text, Some("install it with `--features aws`")))
+    Err(Failure::usage(text, "install it with `--features aws`"))
 }

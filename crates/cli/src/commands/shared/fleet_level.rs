@@ -1,6 +1,6 @@
 //! Refuses requests that an older agent would accept while silently ignoring a part of them.
 
-use api::{Exit, v1::StatusResponse};
+use api::v1::StatusResponse;
 use manifest::Manifest;
 use model::{Policy, ServiceName, fleet::LEVEL_3, policy::DEFAULTS};
 
@@ -73,9 +73,5 @@ pub(crate) fn check_at_least(
     }
     check_quorum(status, "read the fleet level")?;
     let text = format!("{feature} needs fleet level {level}, which this fleet has not reached");
-    Err(Failure::new(
-        Exit::Rejected,
-        text,
-        Some("upgrade all agents; list their levels: `deployinator hosts list`"),
-    ))
+    Err(Failure::rejected(text, "upgrade all agents; list their levels: `deployinator hosts list`"))
 }

@@ -322,10 +322,9 @@ async fn stream_until_done(
         }
     }
     let next = format!("check its state: `deployinator status --service {service}`");
-    Err(Failure::new(
-        Exit::Unavailable,
+    Err(Failure::unavailable(
         format!("watch {service}: the stream ended before the rollout did"),
-        Some(&next),
+        &next,
     ))
 }
 

@@ -94,7 +94,7 @@ pub(crate) fn check_moved(
                 "move it first: `deployinator data move {name} --to {}`. Or give it up: `deployinator remove {name} --host {host}`",
                 heir.host
             );
-            return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+            return Err(Failure::rejected(text, &next));
         }
     }
     Ok(())

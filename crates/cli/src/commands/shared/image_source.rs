@@ -8,7 +8,6 @@ use std::{
     process::Stdio,
 };
 
-use api::Exit;
 use ociimage::Platform;
 use tokio::process::Command;
 
@@ -127,7 +126,7 @@ async fn run(mut command: Command, program: &str, next: &str) -> Result<(), Fail
 }
 
 fn tool_failure(program: &str, why: &str, next: &str) -> Failure {
-    Failure::new(Exit::Rejected, format!("push: read the image with {program}: {why}"), Some(next))
+    Failure::rejected(format!("push: read the image with {program}: {why}"), next)
 }
 
 #[cfg(test)]

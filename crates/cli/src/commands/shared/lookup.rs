@@ -1,9 +1,6 @@
 //! Resolves omitted service names and abbreviated release ids.
 
-use api::{
-    Exit,
-    v1::{HistoryResponse, Release, Rollout, ServiceStatus, StatusResponse},
-};
+use api::v1::{HistoryResponse, Release, Rollout, ServiceStatus, StatusResponse};
 use model::{ServiceName, ids::InvalidId};
 
 use crate::{failure::Failure, render::short};
@@ -14,11 +11,9 @@ const GIT_ABBREVIATION: usize = 4;
 /// Fails if a service is named twice.
 pub(crate) fn distinct(named: Vec<ServiceName>) -> Result<Vec<ServiceName>, Failure> {
     match named.iter().enumerate().find(|(at, name)| named[..*at].contains(name)) {
-        Some((_, twice)) => Err(Failure::new(
-            Exit::Usage,
-            format!("{twice} is named twice"),
-            Some("name each service once"),
-        )),
+        Some((_, twice)) => {
+            Err(Failure::usage(format!("{twice} is named twice"), "name each service once"))
+        }
         None => Ok(named),
     }
 }
@@ -39,7 +34,7 @@ pub(crate) fn only_service(status: &StatusResponse) -> Result<ServiceName, Failu
             applications_suffix(status)
         ),
     };
-    Err(Failure::new(Exit::Usage, text, Some(next)))
+    Err(Failure::usage(text, next))
 }
 
 /// The named applications, to follow a list of services.
@@ -50,11 +45,7 @@ pub(super) fn applications_suffix(status: &StatusResponse) -> String {
 
 /// The error for an id from an agent that this version cannot parse.
 pub(crate) fn invalid_id(error: &InvalidId) -> Failure {
-    Failure::new(
-        Exit::Unavailable,
-        error.to_string(),
-        Some("upgrade the command line to the agents' version"),
-    )
+    Failure::unavailable(error.to_string(), "upgrade the command line to the agents' version")
 }
 
 /// Whether the user's input is a prefix of the release's id, or of the short form that `status`
@@ -81,7 +72,7 @@ pub(crate) fn release<'a>(
             found.push(release);
         }
     }
-    let refused = |text: String, next: &str| Err(Failure::new(Exit::Rejected, text, Some(next)));
+    let refused = |text: String, next: &str| Err(Failure::rejected(text, next));
     match &found[..] {
         [one] => Ok((*one).clone()),
         [] => refused(format!("{action}: no release matches {query:?}"), hint),
@@ -155,7 +146,7 @@ pub(crate) fn only<'a>(
     let names: Vec<String> = found.iter().map(|release| short(&release.id)).collect();
     let text =
         format!("{action}: {} releases came from {query:?}: {}", names.len(), names.join(", "));
-    Err(Failure::new(Exit::Rejected, text, Some("name one of them by its id")))
+    Err(Failure::rejected(text, "name one of them by its id"))
 }
 
 pub(crate) fn is_hash(text: &str) -> bool {

@@ -63,7 +63,7 @@ pub(crate) async fn print_until_closed(
 fn write_failed(error: &io::Error) -> Failure {
     let next =
         "only a command that was started with --detach keeps running when its output is closed";
-    Failure::new(Exit::Failed, format!("write the command's output: {error}"), Some(next))
+    Failure::failed(format!("write the command's output: {error}"), next)
 }
 
 /// Prints the command's output, up to the next status.
@@ -81,7 +81,7 @@ pub(crate) async fn print_until_status(
                 let text = "the host's agent is too old to mask secrets";
                 if masking == Masking::Required {
                     let next = "upgrade it, or omit --mask";
-                    return Err(Failure::new(Exit::Rejected, text, Some(next)));
+                    return Err(Failure::rejected(text, next));
                 }
                 if !std::mem::replace(&mut has_warned, true) {
                     render::warn(text);
@@ -102,11 +102,7 @@ pub(crate) async fn print_until_status(
     let next = format!(
         "only a detached command keeps running; check its result: `deployinator runs list --service {service}`"
     );
-    Err(Failure::new(
-        Exit::Unavailable,
-        format!("lost the connection to the command: {reason}"),
-        Some(&next),
-    ))
+    Err(Failure::unavailable(format!("lost the connection to the command: {reason}"), &next))
 }
 
 fn escape(bytes: &[u8]) -> Vec<u8> {

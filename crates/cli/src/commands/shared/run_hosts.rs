@@ -1,6 +1,6 @@
 //! Connects directly to a host for `run` and `runs`, because agents do not forward these calls.
 
-use api::{Client, ClientError, Exit, v1::HostStatus};
+use api::{Client, ClientError, v1::HostStatus};
 use model::{Role, ServiceName};
 
 use crate::{commands::into_service, failure::Failure};
@@ -82,19 +82,15 @@ impl Hosts {
             let next = format!(
                 "run this as root on {host}, or as an operator with --tls and --agent ADDRESS"
             );
-            return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+            return Err(Failure::rejected(text, &next));
         }
         let Some(found) = self.all().await?.iter().find(|it| it.host == host) else {
             let text = format!("{host} is not a host of {}", self.service);
-            return Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some("`deployinator hosts list` shows the hosts"),
-            ));
+            return Err(Failure::rejected(text, "`deployinator hosts list` shows the hosts"));
         };
         let Some((name, address)) = host.parse().ok().zip(found.address.parse().ok()) else {
             let text = format!("{host} has the invalid address {:?}", found.address);
-            return Err(Failure::new(Exit::Unavailable, text, Some(CONNECT_DIRECTLY)));
+            return Err(Failure::unavailable(text, CONNECT_DIRECTLY));
         };
         Ok(self.client.pinned_to_host(&name, address).await)
     }
@@ -112,10 +108,9 @@ pub(crate) fn failure(error: ClientError) -> Failure {
 
 pub(crate) fn host_of(run: &str) -> Result<&str, Failure> {
     let invalid = || {
-        Failure::new(
-            Exit::Usage,
+        Failure::usage(
             format!("{run:?} is not a run's id"),
-            Some("`deployinator runs list` shows the ids"),
+            "`deployinator runs list` shows the ids",
         )
     };
     run.rsplit_once('.').map(|(host, _)| host).ok_or_else(invalid)

@@ -98,7 +98,7 @@ fn check_options(options: &GlobalOptions) -> Result<(), Failure> {
         return Ok(());
     }
     let text = "this command uses the certificates of the saved fleet";
-    Err(Failure::new(Exit::Usage, text, Some("omit --tls and --oidc")))
+    Err(Failure::usage(text, "omit --tls and --oidc"))
 }
 
 /// The folder of the selected fleet, if `setup` has created that fleet.

@@ -7,7 +7,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::Exit;
 use dirstore::Archive;
 use serde_json::Value;
 
@@ -72,7 +71,7 @@ pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<Source, F
         return Archive::read(&source).map(|_| Source { name: source, kind: SourceKind::Url }).map_err(|why| {
             let next = "pass the digest with --sha256 HEX, or use an archive that is named by its digest: \
                  `deployinator pack DIR`";
-            Failure::new(Exit::Rejected, format!("push {address}: {why}"), Some(next))
+            Failure::rejected(format!("push {address}: {why}"), next)
         });
     }
     if sha256.is_some() {
@@ -80,7 +79,7 @@ pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<Source, F
             "push {}: --sha256 is for an archive in a bucket or on a web server",
             argument.display()
         );
-        return Err(Failure::new(Exit::Usage, text, Some("omit it, or push an archive's address")));
+        return Err(Failure::usage(text, "omit it, or push an archive's address"));
     }
     if let Some(name) = argument.to_str()
         && let Some(image) = ImageSource::parse(name)
@@ -90,12 +89,12 @@ pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<Source, F
     }
     let failed = |why: String| {
         let next = "push a directory with an executable bin/serve (bin/apply for a system), an archive of one, an executable, a Nix store path, or an image such as docker-daemon:NAME or docker://REGISTRY/NAME";
-        Failure::new(Exit::Rejected, format!("push {}: {why}", argument.display()), Some(next))
+        Failure::rejected(format!("push {}: {why}", argument.display()), next)
     };
     if input::is_stdin(argument) {
         return input::text(argument).and_then(|text| parse_stdin(&text)).map(Source::from_path).map_err(|why| {
             let next = "pipe in a path, or the output of `nix build --json` for one package; an archive must be a file";
-            Failure::new(Exit::Rejected, format!("push from standard input: {why}"), Some(next))
+            Failure::rejected(format!("push from standard input: {why}"), next)
         });
     }
     let found = absolute(argument).map_err(failed)?;
@@ -196,6 +195,8 @@ pub(crate) fn resolve_if_path(argument: String) -> String {
 
 #[cfg(test)]
 mod tests {
+    use api::Exit;
+
     use std::os::unix::fs::symlink;
 
     use super::*;

@@ -124,11 +124,7 @@ fn detail_suffix(detail: &str) -> String {
 /// The error for a request that another operator reversed during the wait.
 pub(crate) fn reversed_error(subject: &str, service: &str) -> Failure {
     let text = format!("wait for {subject}: another operator has reversed the request");
-    Failure::new(
-        Exit::Failed,
-        text,
-        Some(&format!("see who: `deployinator events --service {service}`")),
-    )
+    Failure::failed(text, &format!("see who: `deployinator events --service {service}`"))
 }
 
 /// Polls the status until nothing is pending, and prints each change.
@@ -247,7 +243,7 @@ impl PollState {
     fn record_failure(&mut self, subject: &str, why: String) -> Result<(), Failure> {
         if self.has_outage_timeout && self.last_response.elapsed() >= OUTAGE_TIMEOUT {
             let text = format!("wait for {subject}: {why}; the request stays in effect");
-            return Err(Failure::new(Exit::Unavailable, text, Some(STATUS_HINT)));
+            return Err(Failure::unavailable(text, STATUS_HINT));
         }
         self.last_error = Some(why);
         Ok(())
@@ -308,9 +304,8 @@ fn pending(
                 .collect());
         }
     };
-    Err(Failure::new(
-        Exit::Failed,
+    Err(Failure::failed(
         format!("wait for {name}: {why}"),
-        Some(&format!("see why: `deployinator status {name}`")),
+        &format!("see why: `deployinator status {name}`"),
     ))
 }

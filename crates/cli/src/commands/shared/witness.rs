@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use api::{Client, Exit, v1::WitnessRequest};
+use api::{Client, v1::WitnessRequest};
 use model::ServiceName;
 
 use crate::{commands::Context, failure::Failure};
@@ -25,7 +25,7 @@ pub(crate) async fn check(
     }
     if !service.is_system() {
         let text = format!("--witness applies only to the system, and {service} is a service");
-        return Err(Failure::new(Exit::Usage, text, Some("use --wait instead")));
+        return Err(Failure::usage(text, "use --wait instead"));
     }
     // This call makes a responding agent the client's preferred one. The witness calls only that
     // agent.

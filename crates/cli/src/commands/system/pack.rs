@@ -5,7 +5,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::Exit;
 use model::HostId;
 use nixstore::{Index, Member, Options, Store};
 use ports::{ReleaseStore as _, fault::Chain, store::Target};
@@ -73,17 +72,17 @@ fn store_paths(args: &Args) -> Result<BTreeMap<String, PathBuf>, Failure> {
         }
         if paths.insert(name.clone(), path).is_some() {
             let text = format!("system pack: {name} is named twice");
-            return Err(Failure::new(Exit::Usage, text, Some("give each name one system")));
+            return Err(Failure::usage(text, "give each name one system"));
         }
     }
     Ok(paths)
 }
 
 fn rejected(name: &str, why: &str) -> Failure {
-    Failure::new(Exit::Rejected, format!("system pack: {name}: {why}"), Some(BUILD_ADVICE))
+    Failure::rejected(format!("system pack: {name}: {why}"), BUILD_ADVICE)
 }
 
 fn failed(error: &(dyn std::error::Error + 'static)) -> Failure {
     let next = "check that Nix works for your user, and that TMPDIR is writable";
-    Failure::new(Exit::Failed, format!("system pack: {}", Chain(error)), Some(next))
+    Failure::failed(format!("system pack: {}", Chain(error)), next)
 }

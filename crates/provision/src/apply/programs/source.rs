@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use api::{Exit, Failure};
+use api::Failure;
 use flate2::read::GzDecoder;
 use httpclient::{Client, Limits, Url};
 use ports::fault::Chain;
@@ -45,7 +45,7 @@ impl Source {
             return Ok(Self::Url(url.trim_end_matches('/').to_owned()));
         }
         let next = "use a valid https:// URL, or download the files and name their folder";
-        Err(Failure::new(Exit::Usage, "--programs cannot trust this URL", Some(next)))
+        Err(Failure::usage("--programs cannot trust this URL", next))
     }
 
     /// Reads the builds. From a release, reads only the tarballs for these processors.
@@ -73,18 +73,14 @@ impl Source {
             Self::Folder(folder) => read_file(&folder.join(name)),
             Self::Url(url) => download(session, &format!("{url}/{name}")).await.map_err(|cause| {
                 let next = "check the URL of `--programs`, and your network";
-                Failure::new(Exit::Unavailable, format!("download {name}: {cause}"), Some(next))
+                Failure::unavailable(format!("download {name}: {cause}"), next)
             }),
         }
     }
 }
 
 fn unusable(text: String) -> Failure {
-    Failure::new(
-        Exit::Usage,
-        text,
-        Some(&format!("the hosts need Linux builds of the programs: {BUILD_HINT}")),
-    )
+    Failure::usage(text, &format!("the hosts need Linux builds of the programs: {BUILD_HINT}"))
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
@@ -147,7 +143,7 @@ fn find_tarball<'a>(
     let first = found.next();
     if found.next().is_some() {
         let text = format!("{CHECKSUMS} lists several tarballs for {processor}");
-        return Err(Failure::new(Exit::Usage, text, Some("keep one release in each folder")));
+        return Err(Failure::usage(text, "keep one release in each folder"));
     }
     Ok(first)
 }
@@ -156,11 +152,7 @@ fn unpack(name: &str, tarball: &[u8], checksum: &str) -> Result<Build, Failure> 
     let found = sha256(tarball);
     if !found.eq_ignore_ascii_case(checksum) {
         let text = format!("the SHA-256 of {name} is {found}, but {CHECKSUMS} has {checksum}");
-        return Err(Failure::new(
-            Exit::Usage,
-            text,
-            Some("build or download it again, or check its source"),
-        ));
+        return Err(Failure::usage(text, "build or download it again, or check its source"));
     }
     let mut contents = NAMES.map(|_| Vec::new());
     extract(tarball, &mut contents).map_err(|error| unusable(format!("unpack {name}: {error}")))?;

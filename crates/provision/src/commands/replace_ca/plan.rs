@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{Exit, Failure};
+use api::Failure;
 use config::Settings;
 use model::{HostId, Role};
 use serde::{Deserialize, de::IgnoredAny};
@@ -64,7 +64,7 @@ impl Plan {
             let owners =
                 hosts.iter().map(|it| format!("{} in {}", it.host.ssh, it.host.describe_fleet()));
             let text = format!("the hosts are in different clusters: {}", join(owners));
-            return Err(Failure::new(Exit::Rejected, text, Some(ONE_FLEET_HINT)));
+            return Err(Failure::rejected(text, ONE_FLEET_HINT));
         }
         let has_majority = !current.is_empty();
         let keeps_majority = current.first().is_some_and(|ClusterView { voters, .. }| {
@@ -94,7 +94,7 @@ impl Plan {
                 "name every host: `deployinator ca replace {}`. If one is gone, add `--without {first}`",
                 logins.join(" ")
             );
-            return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+            return Err(Failure::rejected(text, &next));
         }
         Ok(Self { fleet, admin, keeps_majority, skipped, edits })
     }
@@ -131,11 +131,7 @@ impl Plan {
             self.fleet
         );
         let other = if *name == self.fleet { "NAME" } else { self.fleet.as_str() };
-        Err(Failure::new(
-            Exit::Rejected,
-            text,
-            Some(&format!("name their fleet: `--fleet {other}`")),
-        ))
+        Err(Failure::rejected(text, &format!("name their fleet: `--fleet {other}`")))
     }
 
     pub fn hosts(&self) -> impl Iterator<Item = HostId> {
@@ -168,7 +164,7 @@ impl SurveyedHost {
 fn common_name(edits: &[Edit]) -> Result<HostId, Failure> {
     let Some(first) = edits.first() else {
         let next = "name all hosts of the fleet: `deployinator ca replace root@h1 root@h2`";
-        return Err(Failure::new(Exit::Usage, "no host is named or reachable", Some(next)));
+        return Err(Failure::usage("no host is named or reachable", next));
     };
     let name = &first.settings.cluster.name;
     let cas = first.host.facts.ca.as_deref().unwrap_or_default().trim();

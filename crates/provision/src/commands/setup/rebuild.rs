@@ -2,7 +2,7 @@
 
 mod backup;
 
-use api::{ClientError, Exit, Failure, v1};
+use api::{ClientError, Failure, v1};
 use model::fleet::since;
 
 pub(super) use self::backup::Backup;
@@ -78,11 +78,7 @@ fn check_gone(
     }
     if agent_responds && !(is_resumed && new.facts.is_running) {
         let text = "an agent of the fleet still answers, so the fleet needs no rebuild";
-        return Err(Failure::new(
-            Exit::Rejected,
-            text,
-            Some("see what it lacks: `deployinator status`"),
-        ));
+        return Err(Failure::rejected(text, "see what it lacks: `deployinator status`"));
     }
     Ok(())
 }

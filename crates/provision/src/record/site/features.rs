@@ -1,6 +1,6 @@
 //! The optional features of a site, and how the options of `setup` change them.
 
-use api::{Exit, Failure};
+use api::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::{Hold, Site};
@@ -42,7 +42,7 @@ impl Features {
 
 impl Site {
     pub(crate) fn change_features(&mut self, args: &FeatureArgs) -> Result<(), Failure> {
-        let usage = |text: &str, next: &str| Err(Failure::new(Exit::Usage, text, Some(next)));
+        let usage = |text: &str, next: &str| Err(Failure::usage(text, next));
         if args.disable.iter().any(|feature| args.enables(*feature)) {
             return usage(
                 "--disable names an option that this command also sets",

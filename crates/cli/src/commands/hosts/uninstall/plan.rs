@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use api::Exit;
 use model::HostId;
 use provision::{Change, Host, Scope, Session, check_departure, collect_all, join, lost_host_hint};
 
@@ -55,7 +54,7 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
             let text =
                 format!("the hosts list {unknown}, but this machine does not know its SSH login");
             let next = "take a current copy of the fleet's folder: `deployinator fleets add FLEET --from FOLDER`";
-            return Err(Failure::new(Exit::Rejected, text, Some(next)));
+            return Err(Failure::rejected(text, next));
         }
         effects
             .push("all services stop, and their releases, logs and secrets are deleted".to_owned());

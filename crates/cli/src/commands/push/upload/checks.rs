@@ -27,11 +27,7 @@ pub(super) async fn before_upload(
     if source.kind != SourceKind::Directory {
         if !args.exclude.is_empty() {
             let text = format!("push {source}: --exclude is for a directory");
-            return Err(Failure::new(
-                Exit::Usage,
-                text,
-                Some("leave the files out when you build the release"),
-            ));
+            return Err(Failure::usage(text, "leave the files out when you build the release"));
         }
         if source.kind == SourceKind::StorePath
             && !args.services.names().iter().any(ServiceName::is_system)
@@ -54,7 +50,7 @@ pub(super) async fn before_upload(
             "push {source}: {IGNORE_FILE} leaves files out, but with --no-upload hosts copy them all"
         );
         let next = "omit --no-upload, or push a directory that has only the release's files";
-        return Err(Failure::new(Exit::Rejected, text, Some(next)));
+        return Err(Failure::rejected(text, next));
     }
 
     // With --no-upload the hosts use their own copy, which may be another build.

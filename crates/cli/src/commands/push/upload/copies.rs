@@ -105,7 +105,7 @@ impl Upload {
             "keep your copy, and check the rollout: `deployinator status --service {}`",
             self.service
         );
-        Failure::new(Exit::Unavailable, text, Some(&next))
+        Failure::unavailable(text, &next)
     }
 }
 

@@ -75,7 +75,7 @@ pub(in crate::commands::push) async fn open(
         let next = format!(
             "build it with `docker build --platform {platform}`. If the service's hosts are {built_for}, push with --platform {built_for}"
         );
-        return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+        return Err(Failure::rejected(text, &next));
     }
 
     if args.manifest.is_none()
@@ -128,17 +128,13 @@ pub(super) fn refuse_image_flags(source: &Source, args: &Push) -> Result<(), Fai
         .or(args.platform.as_ref().map(|_| "--platform"));
     let Some(flag) = flag else { return Ok(()) };
     let text = format!("push {source}: {flag} is for a container image on this machine");
-    Err(Failure::new(Exit::Usage, text, Some("omit it")))
+    Err(Failure::usage(text, "omit it"))
 }
 
 fn read_manifest(path: &Path) -> Result<Vec<u8>, Failure> {
     let read = |file| ports::text::read_bytes(file, manifest::MAX_BYTES);
     fs::File::open(path).and_then(read).map_err(|error| {
         let next = "name a deployinator.toml; `deployinator init` writes one";
-        Failure::new(
-            Exit::Rejected,
-            format!("push: read --manifest {}: {error}", path.display()),
-            Some(next),
-        )
+        Failure::rejected(format!("push: read --manifest {}: {error}", path.display()), next)
     })
 }

@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use api::{Exit, v1};
+use api::v1;
 use dirstore::{ImageOptions, LocalRelease};
 use model::ReleaseId;
 use nixstore::LocalClosure;
@@ -71,7 +71,7 @@ impl Local {
         let closure = LocalClosure::open(path, nix_key, scratch.path()).await.map_err(|fault| {
             let next =
                 "build the path on this machine, and pass a key from `nix-store --generate-binary-cache-key`";
-            Failure::new(Exit::Rejected, Chain(&fault).to_string(), Some(next))
+            Failure::rejected(Chain(&fault).to_string(), next)
         })?;
         Ok(Self { id: closure.id(), kind: Kind::Closure(closure.into()), scratch: Some(scratch) })
     }
@@ -145,10 +145,9 @@ impl Local {
     pub(super) fn members(&self) -> Result<BTreeMap<String, String>, Failure> {
         let Kind::Closure(closure) = &self.kind else { return Ok(BTreeMap::new()) };
         let index = closure.index().map_err(|fault| {
-            Failure::new(
-                Exit::Rejected,
+            Failure::rejected(
                 Chain(&fault).to_string(),
-                Some("create it with `deployinator system pack NAME=PATH`"),
+                "create it with `deployinator system pack NAME=PATH`",
             )
         })?;
         let members =
@@ -215,20 +214,19 @@ fn meter(verb: &'static str) -> Progress {
 fn failure(error: ResolveSourceError) -> Failure {
     match error {
         ResolveSourceError::Invalid { source_name, problem, next } => {
-            Failure::new(Exit::Rejected, format!("push {source_name}: {problem}"), Some(&next))
+            Failure::rejected(format!("push {source_name}: {problem}"), &next)
         }
         ResolveSourceError::Fault(fault) => {
             let next = "nothing was pushed: check that you can read the release, and that TMPDIR has free space";
-            Failure::new(Exit::Rejected, Chain(&fault).to_string(), Some(next))
+            Failure::rejected(Chain(&fault).to_string(), next)
         }
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(in crate::commands::push) fn scratch_failure(error: io::Error) -> Failure {
-    Failure::new(
-        Exit::Rejected,
+    Failure::rejected(
         format!("push: cannot use a temporary file: {error}"),
-        Some("set TMPDIR to a writable directory"),
+        "set TMPDIR to a writable directory",
     )
 }

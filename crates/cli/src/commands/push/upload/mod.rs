@@ -150,7 +150,7 @@ pub(super) async fn deliver(
     {
         let text = format!("push {source}: leaving files out needs an upload, but {why}");
         let next = "allow uploads, or push a directory that has only the release's files";
-        return Err(Failure::new(Exit::Rejected, text, Some(next)));
+        return Err(Failure::rejected(text, next));
     }
     if let Some(changes) = blocking(move || folder?.changes()).await {
         render::warn(&changes);
@@ -166,7 +166,7 @@ fn check_source_flags(
     // The flag is also accepted for an image in the Nix store.
     if args.nix_key.is_some() && !is_store_path(source.path()) {
         let text = format!("push {source}: --nix-key is for a Nix store path");
-        return Err(Failure::new(Exit::Usage, text, Some("omit it")));
+        return Err(Failure::usage(text, "omit it"));
     }
     let is_image = matches!(source.kind, SourceKind::Image(_));
     let is_service = !services[0].is_system();
@@ -174,11 +174,7 @@ fn check_source_flags(
         let text = format!(
             "push {source}: a container image can only be uploaded, and only for a service"
         );
-        return Err(Failure::new(
-            Exit::Usage,
-            text,
-            Some("push it to a service, without --no-upload"),
-        ));
+        return Err(Failure::usage(text, "push it to a service, without --no-upload"));
     }
     Ok(())
 }
@@ -200,12 +196,9 @@ pub(super) async fn deliver_required(
     match run_all(services.iter().map(upload).collect(), &local).await? {
         Delivery::NotUploaded { why, .. } => {
             let text = format!("push {}: {description} needs an upload, but {why}", local.id);
-            Err(Failure::new(
-                Exit::Rejected,
+            Err(Failure::rejected(
                 text,
-                Some(
-                    "push a kind of release that these hosts accept, or change their configuration",
-                ),
+                "push a kind of release that these hosts accept, or change their configuration",
             ))
         }
         delivery => Ok(delivery),
@@ -246,7 +239,7 @@ async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Fa
                 upload.source, upload.service
             );
             let next = "allow uploads for all of these services, or push a source that all their hosts can read";
-            return Err(Failure::new(Exit::Rejected, text, Some(next)));
+            return Err(Failure::rejected(text, next));
         }
         // If this service's copy is lost later, the retry must send the release again.
         upload.is_shared = false;

@@ -3,7 +3,6 @@
 
 use std::{fs::File, io::ErrorKind, path::Path};
 
-use api::Exit;
 use ignore::{
     Match,
     gitignore::{Gitignore, GitignoreBuilder},
@@ -29,7 +28,7 @@ impl Exclusions {
         let file = root.join(IGNORE_FILE);
         let invalid = |why: String| {
             let next = "correct the file; it has the syntax of .gitignore";
-            Failure::new(Exit::Rejected, format!("read {}: {why}", file.display()), Some(next))
+            Failure::rejected(format!("read {}: {why}", file.display()), next)
         };
         let read = File::open(&file).and_then(|it| ports::text::read(it, ports::text::LIMIT_BYTES));
         let text = match read {
@@ -54,11 +53,7 @@ impl Exclusions {
         }
         for pattern in patterns {
             rules.add_line(None, &normalized(pattern)).map_err(|error| {
-                Failure::new(
-                    Exit::Usage,
-                    format!("--exclude: {error}"),
-                    Some("use the syntax of .gitignore"),
-                )
+                Failure::usage(format!("--exclude: {error}"), "use the syntax of .gitignore")
             })?;
         }
         Ok(Self {

@@ -8,8 +8,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::Exit;
-
 use super::{Entries, join_paths};
 use crate::failure::Failure;
 
@@ -113,7 +111,7 @@ fn refusal(action: &str, program: &str) -> Failure {
     let text = format!("{action}: {program} was built for macOS (Mach-O), but the hosts run Linux");
     let next = "build it for Linux and the hosts' processor: with a cross compiler (Go: `GOOS=linux GOARCH=amd64 go build`), \
          in a container, or in CI";
-    Failure::new(Exit::Rejected, text, Some(next))
+    Failure::rejected(text, next)
 }
 
 /// Describes the libraries for macOS that have no build for Linux beside them. The application may

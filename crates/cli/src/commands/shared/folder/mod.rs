@@ -15,7 +15,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::Exit;
 use provision::FleetFile;
 
 use self::exclusions::Exclusions;
@@ -70,7 +69,7 @@ impl Folder {
             "--exclude {pattern} excludes nothing: patterns are relative to {}",
             self.root.display()
         );
-        Err(Failure::new(Exit::Usage, text, Some(&format!("use --exclude /{}", path.display()))))
+        Err(Failure::usage(text, &format!("use --exclude /{}", path.display())))
     }
 
     /// Lists an unpacked archive. Its id must not depend on how it is pushed, so nothing is

@@ -1,9 +1,6 @@
 //! Detects that a service's release channel names a release for which no rollout has started.
 
-use api::{
-    Exit,
-    v1::{Channel, ServiceStatus},
-};
+use api::v1::{Channel, ServiceStatus};
 
 use crate::{failure::Failure, render};
 
@@ -53,10 +50,6 @@ impl<'a> UnpushedRelease<'a> {
 
     fn failure(&self) -> Failure {
         let next = format!("fix the cause, or name another release in {}", self.channel.url);
-        Failure::new(
-            Exit::Rejected,
-            format!("watch {}: {}", self.service, self.refusal()),
-            Some(&next),
-        )
+        Failure::rejected(format!("watch {}: {}", self.service, self.refusal()), &next)
     }
 }

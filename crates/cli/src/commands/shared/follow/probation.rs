@@ -155,7 +155,7 @@ async fn wait_for_end(
             let text = format!("wait for the probation of {push}: {reason}");
             let next =
                 format!("keep watching: `{} --until stable`", watch_command(service, Some(push)));
-            return Err(Failure::new(Exit::Unavailable, text, Some(&next)));
+            return Err(Failure::unavailable(text, &next));
         }
         sleep(2 * POLL_INTERVAL).await;
     }

@@ -57,11 +57,7 @@ pub(super) async fn wait_for_rollout(
         };
         if !state.has_timeout && last_response_at.elapsed() > OUTAGE_TIMEOUT {
             let next = "check the agents: `deployinator cluster show`";
-            return Err(Failure::new(
-                Exit::Unavailable,
-                format!("watch {service}: {outage}"),
-                Some(next),
-            ));
+            return Err(Failure::unavailable(format!("watch {service}: {outage}"), next));
         }
         state.no_agent = Some(outage);
         sleep(POLL_INTERVAL).await;

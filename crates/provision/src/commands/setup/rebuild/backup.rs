@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use api::{Exit, Failure, Operation, v1};
+use api::{Failure, Operation, v1};
 use model::{
     HostId,
     fleet::{Ban, Keyring, Operator},
@@ -53,11 +53,7 @@ impl Backup {
     pub(super) fn read(path: &Path, fleet: &HostId) -> Result<Self, Failure> {
         let unusable = |cause: String| {
             let next = "name a file from `deployinator cluster backup`, or omit --from";
-            Failure::new(
-                Exit::Usage,
-                format!("read the backup {}: {cause}", path.display()),
-                Some(next),
-            )
+            Failure::usage(format!("read the backup {}: {cause}", path.display()), next)
         };
         let mut content = Vec::new();
         File::open(path)
