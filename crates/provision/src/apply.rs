@@ -11,11 +11,10 @@ pub(crate) mod sites;
 use std::{collections::BTreeSet, time::Duration};
 
 use api::Failure;
-use atomicfile::PRIVATE;
 use model::{HostId, ServiceName};
 use tokio::time::sleep;
 
-use self::certificates::NewKey;
+use self::certificates::{replace_key, trust};
 use crate::{
     Request, Session,
     change::Change,
@@ -196,22 +195,9 @@ fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failu
         session.run(&host.ssh, "install", &requests)?;
     }
     if host.is_new() {
-        let key = NewKey::create(
-            session,
-            host,
-            TLS_DIR,
-            plan.settings.agent.advertise.ip(),
-            CERTIFICATE_DAYS,
-        )?;
-        key.record(&session.local, &host.name())?;
         let ca = session.local.authority()?;
-        let trust = Request::Write {
-            path: format!("{TLS_DIR}/ca.crt"),
-            mode: PRIVATE,
-            content: ca.certificate().as_bytes(),
-        };
-        let requests: Vec<_> = [trust].into_iter().chain(key.install()).collect();
-        session.run(&host.ssh, "install its certificate", &requests)?;
+        let place = (TLS_DIR, plan.settings.agent.advertise.ip());
+        replace_key(session, host, place, CERTIFICATE_DAYS, Some(trust(ca.certificate())))?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::{Exit, Failure};
-use atomicfile::{PRIVATE, PUBLIC};
+use atomicfile::PUBLIC;
 use model::HostId;
 use serde::{Deserialize, Serialize};
 use tls::{Authority, Kind, PublicKey};
@@ -16,6 +16,7 @@ use crate::{
     Request, Session,
     inspect::facts::{Host, decode_hex},
     local::{LocalState, failed},
+    record::files::TLS_DIR,
 };
 
 /// The file with which a person joins a fleet. It has no secret.
@@ -27,55 +28,40 @@ pub struct Invitation {
     pub certificate: String,
 }
 
-/// A key that was generated on a host, and its certificate, which is not installed yet.
-pub struct NewKey {
-    pub public: PublicKey,
-    certificate: String,
-    folder: String,
+/// Gives a host a new key and certificate in its TLS `folder`, and runs `last` in the same
+/// connection. The key never leaves the host.
+pub fn replace_key(
+    session: &Session,
+    host: &Host,
+    (folder, address): (&str, IpAddr),
+    days: u32,
+    last: Option<Request<'_>>,
+) -> Result<PublicKey, Failure> {
+    let local = &session.local;
+    let name = host.name();
+    let addresses = address.to_string().parse().into_iter().collect();
+    let authority = local.authority()?.with_addresses(addresses);
+    let report = session.run(&host.ssh, "create its key", &[Request::NewKey { folder }])?;
+    let request = report.get("request").and_then(decode_hex).unwrap_or_default();
+    let public = PublicKey::of_certificate(&request).ok_or_else(|| {
+        Failure::new(Exit::Failed, format!("{}: it sent no public key", host.ssh), None)
+    })?;
+
+    let certificate = certify(local, &authority, (Kind::Host, &name), &public, days)?;
+    let write = Request::private(format!("{folder}/.new/tls.crt"), &certificate);
+    let requests = [&[write, Request::InstallKey { folder }], last.as_slice()].concat();
+    session.run(&host.ssh, "install the certificate", &requests)?;
+
+    // `ca host` finds the public key here. 0.3.0 has also left the private one.
+    local.forget(Kind::Host, &name)?;
+    let copy = local.certificates(Kind::Host).join(name.as_str());
+    authority.store(&certificate, &copy).map_err(failed("write", &copy))?;
+    Ok(public)
 }
 
-impl NewKey {
-    /// Creates a key on the host, next to its TLS `folder`, and signs it.
-    pub fn create(
-        session: &Session,
-        host: &Host,
-        folder: &str,
-        address: IpAddr,
-        days: u32,
-    ) -> Result<Self, Failure> {
-        let authority = session
-            .local
-            .authority()?
-            .with_addresses(address.to_string().parse().into_iter().collect());
-        let report = session.run(&host.ssh, "create its key", &[Request::NewKey { folder }])?;
-        let public = report
-            .get("request")
-            .and_then(decode_hex)
-            .and_then(|pem| PublicKey::of_certificate(&pem));
-        let public = public.ok_or_else(|| {
-            Failure::new(Exit::Failed, format!("{}: it sent no public key", host.ssh), None)
-        })?;
-        let certificate =
-            certify(&session.local, &authority, (Kind::Host, &host.name()), &public, days)?;
-        Ok(Self { public, certificate, folder: folder.to_owned() })
-    }
-
-    /// The requests that replace the host's key and certificate.
-    pub fn install(&self) -> [Request<'_>; 2] {
-        let path = format!("{}/.new/tls.crt", self.folder);
-        [
-            Request::Write { path, mode: PRIVATE, content: self.certificate.as_bytes() },
-            Request::InstallKey { folder: &self.folder },
-        ]
-    }
-
-    /// Stores the certificate on this machine, so that `ca host` can find the host's public key.
-    /// Also deletes the host's private key if Deployinator 0.3.0 left a copy here.
-    pub fn record(&self, local: &LocalState, host: &HostId) -> Result<(), Failure> {
-        local.forget(Kind::Host, host)?;
-        let folder = local.certificates(Kind::Host).join(host.as_str());
-        local.authority()?.store(&self.certificate, &folder).map_err(failed("write", &folder))
-    }
+/// Makes a host trust these CAs.
+pub(crate) fn trust(cas: &str) -> Request<'_> {
+    Request::private(format!("{TLS_DIR}/ca.crt"), cas)
 }
 
 /// The stored certificate of a host or a person.

@@ -34,11 +34,7 @@ pub(crate) fn apply(session: &Session, front: &Front) -> Result<Vec<String>, Fai
     let caddy = &host.facts.caddy;
     if caddy.needs_drop_in() {
         session.progress(&format!("{name}: making Caddy restart after a crash"));
-        let write = Request::Write {
-            path: DROP_IN.to_owned(),
-            mode: PUBLIC,
-            content: OWN_DROP_IN.as_bytes(),
-        };
+        let write = Request::public(DROP_IN, OWN_DROP_IN);
         session.run(&host.ssh, "change Caddy's unit", &[write, Request::ReloadUnits])?;
     }
     if front.sites.iter().any(|site| site.directives.is_some()) {
@@ -77,11 +73,7 @@ fn install(session: &Session, front: &Front) -> Result<Option<Host>, Failure> {
         // Write our files first: the package starts Caddy at once, and its default Caddyfile has an
         // open admin endpoint.
         let files = [(DROP_IN, OWN_DROP_IN), (CADDYFILE, OWN_CADDYFILE)];
-        let requests = files.map(|(path, text)| Request::Write {
-            path: path.to_owned(),
-            mode: PUBLIC,
-            content: text.as_bytes(),
-        });
+        let requests = files.map(|(path, text)| Request::public(path, text));
         session.run(&host.ssh, "prepare Caddy", &requests)?;
     }
     packages::install(session, host, &names).map_err(|error| {

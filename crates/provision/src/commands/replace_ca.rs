@@ -2,6 +2,9 @@
 //!
 //! All hosts first trust both CAs, then get new keys, and then drop the old CA. So they accept each
 //! other after an interruption at any step.
+//!
+//! It is no `Change`, because it must also work while a host is outdated and no cluster answers. The
+//! next command imports the admin's role.
 
 mod plan;
 #[cfg(test)]
@@ -10,7 +13,6 @@ mod tests;
 use std::time::Duration;
 
 use api::{ClientError, Failure};
-use atomicfile::PRIVATE;
 use tokio::time::sleep;
 
 pub use self::plan::Plan;
@@ -18,7 +20,7 @@ use self::plan::{ClusterView, SurveyedHost};
 use crate::{
     Request, Session,
     apply::{
-        certificates::NewKey,
+        certificates::{replace_key, trust},
         edits::{self, Edit},
     },
     collect_all, incomplete,
@@ -122,15 +124,13 @@ async fn change_hosts(session: &mut Session, plan: &Plan) -> Result<(), Failure>
 
     for Edit { host, settings, .. } in &plan.edits {
         session.progress(&format!("{}: replacing its key and certificate", host.name()));
-        let key = NewKey::create(
+        replace_key(
             session,
             host,
-            TLS_DIR,
-            settings.agent.advertise.ip(),
+            (TLS_DIR, settings.agent.advertise.ip()),
             CERTIFICATE_DAYS,
+            None,
         )?;
-        session.run(&host.ssh, "install the certificate", &key.install())?;
-        key.record(&session.local, &host.name())?;
     }
     session.local.replace_people(&plan.admin)?;
     // An agent cannot check a configuration while its only CA has expired, so this comes after the
@@ -147,10 +147,6 @@ async fn change_hosts(session: &mut Session, plan: &Plan) -> Result<(), Failure>
         remove_old_ca(session, &host, &ca, plan.keeps_majority).await?;
     }
     Ok(())
-}
-
-pub(crate) fn trust(cas: &str) -> Request<'_> {
-    Request::Write { path: format!("{TLS_DIR}/ca.crt"), mode: PRIVATE, content: cas.as_bytes() }
 }
 
 /// Gives the agents time to reload their certificate files. An agent that takes longer only loses

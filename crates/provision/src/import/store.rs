@@ -311,13 +311,8 @@ impl Transaction {
             let is_due =
                 is_final || (host.facts.has_state && host.facts.record.as_ref() != Some(&copy));
             if is_due && !self.outdated.contains(&host.name()) {
-                for (path, content) in [(sites_path, &sites), (HOST_PATH.to_owned(), &text)] {
-                    requests.push(Request::Write {
-                        path,
-                        mode: PRIVATE,
-                        content: content.as_bytes(),
-                    });
-                }
+                requests.push(Request::private(sites_path, &sites));
+                requests.push(Request::private(HOST_PATH.into(), &text));
                 host.facts.record = Some(copy);
             }
             match session.run(&host.ssh, "save the fleet's record", &requests) {

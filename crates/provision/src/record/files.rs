@@ -73,11 +73,7 @@ pub(crate) const SYSTEM_FILES: [(&str, &str); 6] = [
 
 /// The requests that install some of the files for systemd and needrestart.
 pub fn install_system_files(files: &[(&str, &'static str)]) -> Vec<Request<'static>> {
-    let writes = files.iter().map(|(path, text)| Request::Write {
-        path: (*path).to_owned(),
-        mode: atomicfile::PUBLIC,
-        content: text.as_bytes(),
-    });
+    let writes = files.iter().map(|(path, text)| Request::public(path, text));
     writes.chain((!files.is_empty()).then_some(Request::ReloadUnits)).collect()
 }
 

@@ -144,6 +144,10 @@ impl<'a> Request<'a> {
         Self::Write { path, mode: atomicfile::PRIVATE, content: text.as_bytes() }
     }
 
+    pub(crate) fn public(path: &str, text: &'a str) -> Self {
+        Self::Write { path: path.into(), mode: atomicfile::PUBLIC, content: text.as_bytes() }
+    }
+
     /// The requests that change the files of `folder` from `from` to `to`. Both map a file's name
     /// to its text.
     pub(crate) fn replace_files(

@@ -6,7 +6,7 @@ use api::Exit;
 use model::key::KeyId;
 use provision::{
     Host, Request, Session,
-    certificates::{self, NewKey},
+    certificates::{self, replace_key},
     cluster, incomplete, join, unchanged,
 };
 use tls::Kind;
@@ -103,11 +103,8 @@ fn renew(session: &Session, host: &Host, days: u32) -> Result<KeyId, Failure> {
             "renew the other hosts with `--host NAME`",
         ));
     };
-    let key = NewKey::create(session, host, &folder, address.ip(), days)?;
-    let requests: Vec<_> = key.install().into_iter().chain([Request::Check]).collect();
-    session.run(&host.ssh, "install the certificate", &requests)?;
-    key.record(&session.local, &host.name())?;
-    Ok(key.public.id())
+    let last = Some(Request::Check);
+    Ok(replace_key(session, host, (&folder, address.ip()), days, last)?.id())
 }
 
 /// Waits until the agent presents the new key. Returns a note if that cannot be seen from this

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     Request, Session,
-    apply::certificates::{self, NewKey},
+    apply::certificates::{self, replace_key, trust},
     commands::{replace_ca, setup},
     inspect::facts::Host,
     local::{CERTIFICATE_DAYS, RecordedHost, failed},
@@ -203,17 +203,12 @@ fn certify(session: &Session, host: &Host) -> Result<(), Failure> {
     session.progress(&format!("{}: replacing its key and certificate", host.name()));
     let settings =
         host.facts.files.settings().map_err(|it| host.refusal(&it, "correct that file"))?;
-    let key =
-        NewKey::create(session, host, TLS_DIR, settings.agent.advertise.ip(), CERTIFICATE_DAYS)?;
     let ca = session.local.authority()?;
 
     // The CA goes last, because it tells a resumed run that this step is done.
-    let mut requests = key.install().to_vec();
-    if host.is_foreign(Some(ca.certificate().trim())) {
-        requests.push(replace_ca::trust(ca.certificate()));
-    }
-    session.run(&host.ssh, "install the certificate", &requests)?;
-    key.record(&session.local, &host.name())
+    let last = host.is_foreign(Some(ca.certificate().trim())).then(|| trust(ca.certificate()));
+    let place = (TLS_DIR, settings.agent.advertise.ip());
+    replace_key(session, host, place, CERTIFICATE_DAYS, last).map(drop)
 }
 
 /// Restores the majority, and removes lost hosts and outdated identities.
