@@ -42,12 +42,12 @@ impl Change {
         self.begin(session).await?;
         self.finish(session).await?;
         self.verify(session).await.map_err(incomplete)?;
-        Ok(self.inputs.findings.closed_ports.clone())
+        Ok(self.planner.findings.closed_ports.clone())
     }
 
     /// The first step of [`Self::apply`], for a command that has steps of its own before `finish`.
     pub async fn begin(&mut self, session: &Session) -> Result<(), Failure> {
-        let transaction = &mut self.inputs.transaction;
+        let transaction = &mut self.planner.transaction;
         transaction.begin(session).map_err(unchanged)?;
         if session.members.is_ok() {
             if transaction.has_gone_back() {
@@ -81,9 +81,9 @@ impl Change {
         let settings: Vec<_> = changed.map(|edit| &edit.settings).collect();
         if session.members.is_ok() && !settings.is_empty() {
             session.connect().await?;
-            cluster::wait(session, &settings, self.inputs.args.timeout).await?;
+            cluster::wait(session, &settings, self.planner.args.timeout).await?;
         }
-        if session.members.is_ok() && self.inputs.transaction.has_gone_back() {
+        if session.members.is_ok() && self.planner.transaction.has_gone_back() {
             session.restore_policies(&self.plan.record, None).await.map_err(incomplete)?;
         }
 
@@ -100,7 +100,7 @@ impl Change {
         session: &mut Session,
         starts_agents: bool,
     ) -> Result<BTreeSet<String>, Failure> {
-        let Self { edits, plan, inputs } = self;
+        let Self { edits, plan, planner } = self;
         for host in &plan.hosts {
             session.progress(&summary::installing(host));
             install_prerequisites(session, host)?;
@@ -118,7 +118,7 @@ impl Change {
         // tell that they are new.
         session.local.record.pending_policies.extend(plan.fast.iter().cloned());
         session.local.record.pending_probations.extend(plan.probation.iter().cloned());
-        record_grants(session, &plan.hosts, &inputs.args)?;
+        record_grants(session, &plan.hosts, &planner.args)?;
         for edit in edits.iter().filter(|edit| edit.host.is_new()) {
             edit.write(session)?;
         }
@@ -154,12 +154,12 @@ impl Change {
     }
 
     pub(crate) fn commit(&mut self, session: &Session) -> Result<(), Failure> {
-        let transaction = &mut self.inputs.transaction;
+        let transaction = &mut self.planner.transaction;
         transaction.record = self.plan.record.clone();
         transaction
             .outdated
             .retain(|name| self.plan.hosts.iter().all(|it| it.host.name() != *name));
-        let serial = self.inputs.file.as_ref().and_then(|file| file.serial.as_ref());
+        let serial = self.planner.file.as_ref().and_then(|file| file.serial.as_ref());
         let origin =
             serial.map(|it| Origin { admin: session.local.own_admin(), serial: *it.get_ref() });
         transaction.commit(session, origin).map_err(incomplete)
@@ -169,7 +169,7 @@ impl Change {
     pub async fn verify(&self, session: &Session) -> Result<Vec<String>, Failure> {
         let mut lines = Vec::new();
         for front in &self.plan.fronts {
-            lines.extend(sites::verify(session, front, self.inputs.args.timeout).await?);
+            lines.extend(sites::verify(session, front, self.planner.args.timeout).await?);
         }
         let existing = self.plan.fronts.iter().flat_map(|it| &it.sites).filter(|it| !it.is_new);
         if existing.flat_map(|site| &site.backends).any(|backend| !backend.optional.is_empty()) {

@@ -12,7 +12,6 @@ use crate::{
         programs::Programs,
     },
     check, collect_all,
-    edit::{fleet_file::FleetFile, site_request::SiteRequest},
     import::store::Transaction,
     inspect::{Inspection, facts::Host},
     options::{Setup, SshArgs},
@@ -35,7 +34,7 @@ pub enum Scope {
 /// A checked and confirmed change.
 pub struct Change {
     pub edits: Vec<Edit>,
-    pub(crate) inputs: Inputs,
+    pub(crate) planner: Planner,
     /// Has no hosts and no fronts if the change leaves inventories and sites alone.
     pub(crate) plan: Plan,
 }
@@ -61,7 +60,7 @@ impl Change {
         let is_whole = inspection.unreached.is_empty() && session.members.is_ok();
 
         let args = Setup { ssh: ssh.clone(), timeout: TIMEOUT, ..Setup::default() };
-        let mut inputs = Inputs::new(session, args, transaction)?;
+        let mut planner = Planner::new(session, args, transaction)?;
         let leaving = match scope {
             Scope::Fleet { leaving } => leaving,
             Scope::Hosts if edits.iter().any(Edit::needs_fleet) => Vec::new(),
@@ -71,26 +70,26 @@ impl Change {
                     session.warn("Caddy may have outdated ports. Once all hosts answer, run `deployinator setup`");
                 }
                 edits::check(session, &edits)?;
-                let plan = Plan { record: inputs.transaction.record.clone(), ..Plan::default() };
-                return Ok(Self { edits, inputs, plan });
+                let plan = Plan { record: planner.transaction.record.clone(), ..Plan::default() };
+                return Ok(Self { edits, planner, plan });
             }
         };
 
         inspection.unreached.retain(|name, _| !leaving.contains(name));
         inspection.hosts.retain(|host| !leaving.contains(&host.name()));
-        inputs.hosts = inspection.require_all()?;
+        planner.hosts = inspection.require_all()?;
         session.require_cluster()?;
-        inputs.status = session.status().await?;
-        inputs.members.iter_mut().for_each(|all| all.retain(|(name, _)| !leaving.contains(name)));
-        inputs.transaction.record.retain_hosts(|name| !leaving.contains(name));
-        let change = inputs.into_change(session).await?;
+        planner.status = session.status().await?;
+        planner.members.iter_mut().for_each(|all| all.retain(|(name, _)| !leaving.contains(name)));
+        planner.transaction.record.retain_hosts(|name| !leaving.contains(name));
+        let change = planner.into_change(session).await?;
         edits::check(session, &change.edits)?;
         Ok(change)
     }
 
     /// The record before the edit.
     pub fn before(&self) -> &FleetRecord {
-        &self.inputs.transaction.imported
+        &self.planner.transaction.imported
     }
 
     /// The effects on Caddy, for a confirmation.
@@ -108,7 +107,7 @@ impl Change {
 
     /// One line for each key that the edit changes.
     pub fn differences(&self) -> Vec<String> {
-        view::describe(&view::compare(self.before(), &self.inputs.transaction.record, true))
+        view::describe(&view::compare(self.before(), &self.planner.transaction.record, true))
     }
 }
 
@@ -128,22 +127,7 @@ fn derive(session: &Session, transaction: &Transaction, host: &Host) -> Result<E
     Edit::new(host.clone(), after, session.local.own_name().as_deref())
 }
 
-/// The facts from which a plan is made.
-pub(crate) struct Inputs {
-    pub(crate) args: Setup,
-    pub(crate) fleet: HostId,
-    pub(crate) hosts: Vec<Host>,
-    pub(crate) members: Option<Vec<(HostId, std::net::SocketAddr)>>,
-    pub(crate) programs: Programs,
-    pub(crate) ca: Option<String>,
-    pub(crate) transaction: Transaction,
-    pub(crate) file: Option<FleetFile>,
-    pub(crate) sites: Vec<SiteRequest>,
-    pub(crate) status: StatusResponse,
-    pub(crate) findings: Findings,
-}
-
-impl Inputs {
+impl Planner {
     pub(crate) fn new(
         session: &Session,
         args: Setup,
@@ -153,6 +137,8 @@ impl Inputs {
         Ok(Self {
             fleet: if args.rebuild { local.certified_name()? } else { local.fleet.clone() },
             args,
+            local: local.record.clone(),
+            own_name: local.own_name(),
             hosts: transaction.hosts.clone(),
             members: session.members.clone().ok(),
             programs: Programs::default(),
@@ -173,41 +159,6 @@ impl Inputs {
                 session.warn("only the rules of ufw were changed, and they stay");
             }
         })?;
-        Ok(Change { edits: plan.hosts.iter().map(HostPlan::edit).collect(), inputs: self, plan })
-    }
-
-    pub(crate) fn plan(&self, session: &Session) -> Result<Plan, Failure> {
-        let args = &self.args;
-        let planner = Planner {
-            args,
-            fleet: &self.fleet,
-            record: &session.local.record,
-            ca: self.ca.as_deref(),
-            members: self.members.as_deref(),
-            programs: &self.programs,
-            hosts: &self.hosts,
-            stored: &self.transaction.record,
-            file: self.file.as_ref(),
-            sites: &self.sites,
-            status: &self.status,
-            findings: &self.findings,
-        };
-        let checked = planner.plan().and_then(|plan| {
-            // Unlike the other flags, these can change any key.
-            if self.file.is_some() || !args.unset.is_empty() {
-                for host in plan.hosts.iter().filter(|it| !it.host.is_new()) {
-                    Edit::new(
-                        host.host.clone(),
-                        host.after.clone(),
-                        session.local.own_name().as_deref(),
-                    )?;
-                }
-            }
-            Ok(plan)
-        });
-        checked.map_err(|failure| match &self.file {
-            Some(file) => file.locate(failure),
-            None => failure,
-        })
+        Ok(Change { edits: plan.hosts.iter().map(HostPlan::edit).collect(), planner: self, plan })
     }
 }

@@ -12,9 +12,8 @@ use api::Failure;
 use crate::{
     Session,
     apply::{programs, reload},
-    change::Inputs,
     inspect::facts::Host,
-    plan::{Plan, pace::supports_fast_rollouts},
+    plan::{Plan, Planner, pace::supports_fast_rollouts},
 };
 
 pub(crate) fn without_programs(hosts: &[Host]) -> Vec<&Host> {
@@ -23,12 +22,12 @@ pub(crate) fn without_programs(hosts: &[Host]) -> Vec<&Host> {
 
 /// Makes and tests the plan. Except in a dry run, it then copies the programs to a temporary
 /// folder.
-pub(crate) async fn run(session: &Session, inputs: &mut Inputs) -> Result<Plan, Failure> {
-    let args = &inputs.args.clone();
-    let draft = plan_addresses(session, inputs).await?;
-    let stored = &inputs.transaction.record;
+pub(crate) async fn run(session: &Session, planner: &mut Planner) -> Result<Plan, Failure> {
+    let args = &planner.args.clone();
+    let draft = plan_addresses(session, planner).await?;
+    let stored = &planner.transaction.record;
     let comparison =
-        inputs.file.as_ref().map(|it| comparison::compare(session, it, stored, &draft));
+        planner.file.as_ref().map(|it| comparison::compare(session, it, stored, &draft));
     let comparison = comparison.transpose()?;
 
     survey::check_jump_host(session, &draft.hosts).await?;
@@ -38,9 +37,9 @@ pub(crate) async fn run(session: &Session, inputs: &mut Inputs) -> Result<Plan, 
     {
         warnings.iter().for_each(|warning| session.warn(&format!("{}: {warning}", host.name())));
     }
-    inputs.findings.missing_files = survey::missing_files(session, args, &draft.hosts)?;
-    inputs.findings.missing_files.iter().for_each(|warning| session.warn(warning));
-    firewalls::check(session, args, &draft, &inputs.findings).await?;
+    planner.findings.missing_files = survey::missing_files(session, args, &draft.hosts)?;
+    planner.findings.missing_files.iter().for_each(|warning| session.warn(warning));
+    firewalls::check(session, args, &draft, &planner.findings).await?;
 
     draft.warnings_to_confirm.iter().for_each(|warning| session.warn(warning));
     let borrows_account = args.user.is_none()
@@ -56,12 +55,12 @@ pub(crate) async fn run(session: &Session, inputs: &mut Inputs) -> Result<Plan, 
     reload::confirm(session, reloaded, !args.ssh.dry_run)?;
     if let Some(comparison) = comparison {
         comparison::confirm(session, args, &comparison)?;
-        inputs.findings.kept = comparison.kept;
+        planner.findings.kept = comparison.kept;
     }
 
-    survey::check_packages(session, args, &draft, &mut inputs.findings)?;
+    survey::check_packages(session, args, &draft, &mut planner.findings)?;
     if !args.ssh.dry_run {
-        firewalls::open(session, args, &draft, &mut inputs.findings)?;
+        firewalls::open(session, args, &draft, &mut planner.findings)?;
     }
     firewalls::check_visitors(session, args, &draft).await;
     // Skip the port test in a dry run that would open ports: they are still closed, so the test
@@ -70,27 +69,27 @@ pub(crate) async fn run(session: &Session, inputs: &mut Inputs) -> Result<Plan, 
         && draft.hosts.iter().all(|host| host.forbidden_ports.is_empty());
     if !(args.ssh.dry_run && would_open) {
         for front in &draft.fronts {
-            ports::check(session, &args.https, front, &inputs.status, &mut inputs.findings)?;
+            ports::check(session, &args.https, front, &planner.status, &mut planner.findings)?;
         }
     }
-    inputs.findings.closed_ports.iter().for_each(|warning| session.warn(warning));
+    planner.findings.closed_ports.iter().for_each(|warning| session.warn(warning));
     if args.ssh.dry_run {
-        return inputs.plan(session);
+        return planner.plan();
     }
 
     session.local.initialize()?;
-    let bare = without_programs(&inputs.hosts);
-    let staged = programs::stage(session, &bare, &inputs.programs, draft.fleet_level)?;
-    inputs.findings.has_old_programs =
+    let bare = without_programs(&planner.hosts);
+    let staged = programs::stage(session, &bare, &planner.programs, draft.fleet_level)?;
+    planner.findings.has_old_programs =
         !staged.iter().filter_map(|report| report.get("version")).all(supports_fast_rollouts);
-    inputs.plan(session).inspect_err(|_| programs::discard(session, &bare))
+    planner.plan().inspect_err(|_| programs::discard(session, &bare))
 }
 
 /// A plan whose addresses work on this network.
-async fn plan_addresses(session: &Session, inputs: &mut Inputs) -> Result<Plan, Failure> {
-    inputs.findings.needs_ipv6 = survey::needs_ipv6(session, &inputs.plan(session)?.hosts)?;
-    for host in inputs.plan(session)?.hosts {
-        inputs.findings.routes.insert(host.host.name(), survey::route(session, &host).await);
+async fn plan_addresses(session: &Session, planner: &mut Planner) -> Result<Plan, Failure> {
+    planner.findings.needs_ipv6 = survey::needs_ipv6(session, &planner.plan()?.hosts)?;
+    for host in planner.plan()?.hosts {
+        planner.findings.routes.insert(host.host.name(), survey::route(session, &host).await);
     }
-    inputs.plan(session)
+    planner.plan()
 }

@@ -39,6 +39,7 @@ use crate::{
         fleet_file::{FleetFile, settings},
         site_request::SiteRequest,
     },
+    import::store::Transaction,
     inspect::{facts::Host, firewall::Opening},
     join,
     local::Record,
@@ -81,7 +82,7 @@ pub(crate) struct Plan {
 }
 
 /// The results of testing an earlier plan on the hosts.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Findings {
     /// The sites that get no blue-green updates (`beside`), because a front host cannot reach
     /// their second port.
@@ -137,24 +138,25 @@ impl HostPlan {
     }
 }
 
-pub(crate) struct Planner<'a> {
-    pub(crate) args: &'a Setup,
-    pub(crate) fleet: &'a HostId,
-    pub(crate) record: &'a Record,
+/// The facts from which a plan is made.
+pub(crate) struct Planner {
+    pub(crate) args: Setup,
+    pub(crate) fleet: HostId,
+    pub(crate) local: Record,
+    pub(crate) own_name: Option<String>,
     /// The certificate of the fleet's CA, if there is one yet.
-    pub(crate) ca: Option<&'a str>,
+    pub(crate) ca: Option<String>,
     /// The hosts of the cluster, if it answers.
-    pub(crate) members: Option<&'a Inventory>,
-    pub(crate) programs: &'a Programs,
+    pub(crate) members: Option<Vec<(HostId, SocketAddr)>>,
+    pub(crate) programs: Programs,
     /// Oldest first.
-    pub(crate) hosts: &'a [Host],
-    /// The record before this run's edits.
-    pub(crate) stored: &'a FleetRecord,
-    pub(crate) file: Option<&'a FleetFile>,
-    pub(crate) sites: &'a [SiteRequest],
+    pub(crate) hosts: Vec<Host>,
+    pub(crate) transaction: Transaction,
+    pub(crate) file: Option<FleetFile>,
+    pub(crate) sites: Vec<SiteRequest>,
     /// Empty if the cluster does not answer.
-    pub(crate) status: &'a StatusResponse,
-    pub(crate) findings: &'a Findings,
+    pub(crate) status: StatusResponse,
+    pub(crate) findings: Findings,
 }
 
 /// The part of a host's plan that the record does not have.
@@ -174,10 +176,22 @@ impl Draft<'_> {
     }
 }
 
-impl Planner<'_> {
+impl Planner {
     pub(crate) fn plan(&self) -> Result<Plan, Failure> {
+        self.edit_and_derive().map_err(|failure| match &self.file {
+            Some(file) => file.locate(failure),
+            None => failure,
+        })
+    }
+
+    /// The record before this run's edits.
+    fn stored(&self) -> &FleetRecord {
+        &self.transaction.record
+    }
+
+    fn edit_and_derive(&self) -> Result<Plan, Failure> {
         let mut inventory = collect_all(self.hosts.iter().map(|host| {
-            checks::platform(host, self.programs)?;
+            checks::platform(host, &self.programs)?;
             checks::membership(host, self)?;
             if let Some(version) = host.facts.version.as_deref().filter(|_| host.is_new()) {
                 programs::check_level(host, version, self.status.fleet_level)?;
@@ -185,7 +199,7 @@ impl Planner<'_> {
             Ok((host.name(), self.address(host)?))
         }))?;
         // Hosts that were added by hand stay listed.
-        for member in self.members.unwrap_or_default() {
+        for member in self.members.as_deref().unwrap_or_default() {
             if inventory.iter().all(|(name, _)| *name != member.0) {
                 inventory.push(member.clone());
             }
@@ -196,10 +210,13 @@ impl Planner<'_> {
         let edited =
             collect_all(hosts.map(|(host, (_, address))| self.draft(host, *address, &inventory)))?;
         let (mut drafts, files): (Vec<_>, Vec<_>) = edited.into_iter().unzip();
-        let mut record = self.stored.clone();
+        let mut record = self.stored().clone();
         record.set_hosts(self.hosts.iter().zip(files).map(|(host, files)| host.with_files(files)));
-        record.disables_jobs =
-            self.file.and_then(|file| file.jobs).map_or(record.disables_jobs, |jobs| !jobs);
+        record.disables_jobs = self
+            .file
+            .as_ref()
+            .and_then(|file| file.jobs)
+            .map_or(record.disables_jobs, |jobs| !jobs);
         self.edit_sites(&mut record)?;
         self.choose_ports(&mut record, &mut drafts)?;
 
@@ -207,6 +224,13 @@ impl Planner<'_> {
             drafts.into_iter().map(|draft| self.plan_host(draft, &record, &inventory)),
         )?;
         self.check_unset(&hosts)?;
+        // Unlike the other flags, these can change any key.
+        if self.file.is_some() || !self.args.unset.is_empty() {
+            for HostPlan { host, after, .. } in hosts.iter().filter(|it| !it.host.is_new()) {
+                Edit::new(host.clone(), after.clone(), self.own_name.as_deref())?;
+            }
+        }
+
         let without_front = record.services.iter().filter(|(_, it)| {
             it.ports.is_some()
                 && !it.hosts.is_empty()
@@ -249,7 +273,7 @@ impl Planner<'_> {
 
     /// Reports a failure at a key of the fleet file, if there is one.
     fn at_key(&self, key: &[&str], failure: Failure) -> Failure {
-        match self.file {
+        match &self.file {
             Some(file) => file.refusal(key, &failure.text),
             None => failure,
         }
@@ -298,7 +322,7 @@ impl Planner<'_> {
         let mut files = if host.is_new() {
             host.facts.files.clone()
         } else {
-            self.stored.files_of(&host.name())
+            self.stored().files_of(&host.name())
         };
         files.0.retain(|name, _| !files::is_derived(name));
         let mut warnings = Vec::new();
@@ -318,8 +342,8 @@ impl Planner<'_> {
         if host.is_new() || self.file.is_some() || self.args.hosts.contains(&host.ssh) {
             self.add_services(host, &mut files, &mut warnings)?;
         }
-        if let Some(file) = self.file {
-            warnings.extend(file.configure(&host.name(), &mut files, self.stored)?);
+        if let Some(file) = &self.file {
+            warnings.extend(file.configure(&host.name(), &mut files, self.stored())?);
         }
         self.args.unset.iter().for_each(|key| settings::unset(&mut files, key));
         if let Some((name, _)) = files.0.iter().find(|(_, text)| is_withheld(text)) {
@@ -360,7 +384,7 @@ impl Planner<'_> {
 
         // Until the cluster has formed, a reload cannot remove a host from the agent's list, so
         // restart the agent instead.
-        let needs_restart = !self.record.formed || before.needs_restart(&after);
+        let needs_restart = !self.local.formed || before.needs_restart(&after);
         let removed: Vec<_> =
             before.0.keys().filter(|name| !after.0.contains_key(*name)).cloned().collect();
         let mut files: Vec<_> = after
@@ -406,7 +430,7 @@ impl Planner<'_> {
         files: &mut ConfigFiles,
         warnings: &mut Vec<String>,
     ) -> Option<HostId> {
-        let stored = self.stored;
+        let stored = self.stored();
         let names = || stored.hosts.iter().map(|host| &host.name);
         let oldest = names().next();
         let mut first =
@@ -421,7 +445,7 @@ impl Planner<'_> {
             first = first.with_only(&self.named_services(host));
         }
         if first.0.is_empty() {
-            first.0.insert(FLEET_FILE.to_owned(), files::fleet(self.fleet, &self.record.admin));
+            first.0.insert(FLEET_FILE.to_owned(), files::fleet(&self.fleet, &self.local.admin));
         }
         first.0.append(&mut files.0);
         *files = first;
@@ -463,7 +487,7 @@ impl Planner<'_> {
     /// The host's `bootstrap_expect`. A member keeps its current value while that is a majority of
     /// `hosts`, because changing it requires an agent restart.
     fn bootstrap_expect(&self, host: &Host, hosts: usize) -> usize {
-        let is_member = self.members.map_or(self.record.formed, |_| self.is_member(host));
+        let is_member = self.members.as_deref().map_or(self.local.formed, |_| self.is_member(host));
         let current = configured_expect(&host.facts.files);
         current
             .filter(|current| is_member && (hosts / 2 + 1..=hosts).contains(current))
@@ -472,7 +496,7 @@ impl Planner<'_> {
 
     fn is_member(&self, host: &Host) -> bool {
         let name = host.name();
-        self.members.unwrap_or_default().iter().any(|(member, _)| *member == name)
+        self.members.as_deref().unwrap_or_default().iter().any(|(member, _)| *member == name)
     }
 }
 

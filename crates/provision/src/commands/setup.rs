@@ -11,7 +11,7 @@ use api::Failure;
 use crate::{
     Session,
     apply::programs::Programs,
-    change::{Change, Inputs},
+    change::Change,
     check::{self, readiness},
     collect_all,
     edit::{
@@ -22,7 +22,10 @@ use crate::{
     import::store::Transaction,
     inspect::{Inspection, facts::Host},
     options::Setup,
-    plan::summary::{self, Summary},
+    plan::{
+        Planner,
+        summary::{self, Summary},
+    },
     record::{self, FleetRecord},
     unchanged,
 };
@@ -105,7 +108,7 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     let backup =
         if args.rebuild { rebuild::begin(session, args).await.map_err(unchanged)? } else { None };
     let mut change = prepare(session, args, file).await.map_err(unchanged)?;
-    let kept = std::mem::take(&mut change.inputs.findings.kept);
+    let kept = std::mem::take(&mut change.planner.findings.kept);
     if args.ssh.dry_run {
         let mut summary = summary::dry_run(&session.local, args, &change.plan);
         summary.details.extend(kept);
@@ -113,10 +116,10 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     }
 
     let mut sites = Box::pin(install::run(session, &mut change, backup.as_ref(), operator)).await?;
-    let Change { inputs, plan, .. } = change;
+    let Change { planner, plan, .. } = change;
     sites.extend(kept);
-    readiness::check(session, args, &plan, &inputs.findings).await?;
-    sites.extend(inputs.findings.closed_ports);
+    readiness::check(session, args, &plan, &planner.findings).await?;
+    sites.extend(planner.findings.closed_ports);
     let mut summary = summary::ready(&session.local, &plan, sites, args.service.first());
     if !plan.is_deployed && args.service.iter().any(|name| args.project.contains_key(name)) {
         "deploy this project, or its image: `deployinator push . --wait`"
@@ -167,8 +170,8 @@ async fn prepare(
         request.check_owner(session, args, &status, stored)?;
     }
     let sites = site_requests(session, args, request, file.as_ref(), &hosts, stored).await?;
-    let inputs = Inputs::new(session, args.clone(), transaction)?;
-    Inputs { programs, file, sites, status, ..inputs }.into_change(session).await
+    let planner = Planner::new(session, args.clone(), transaction)?;
+    Planner { programs, file, sites, status, ..planner }.into_change(session).await
 }
 
 /// Inspects the named hosts, and those of earlier runs unless they have left the cluster.

@@ -29,7 +29,7 @@ use crate::{
 /// The path of a file below the fleet file's folder.
 pub(crate) type Attachment = Spanned<PathBuf>;
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FleetFile {
     version: u32,
@@ -53,7 +53,7 @@ pub struct FleetFile {
     contents: BTreeMap<PathBuf, String>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct HostTable {
     pub(crate) ssh: Destination,
@@ -65,7 +65,7 @@ pub(crate) struct HostTable {
     settings: Table,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ServiceTable {
     pub(crate) hosts: Vec<HostId>,
@@ -75,7 +75,7 @@ pub(crate) struct ServiceTable {
     pub(crate) policy: Option<Table>,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct SiteTable {
     pub(crate) domains: Vec<Domain>,

@@ -28,7 +28,7 @@ pub(crate) enum Route {
     Tunnel,
 }
 
-impl Planner<'_> {
+impl Planner {
     /// The address at which other agents reach this one.
     pub(super) fn address(&self, host: &Host) -> Result<SocketAddr, Failure> {
         if !host.is_new() {
@@ -48,7 +48,7 @@ impl Planner<'_> {
                 CHOOSE_ADDRESSES,
             ));
         }
-        let stated = self.file.and_then(|file| file.hosts.get(&host.name())?.agent_port);
+        let stated = self.file.as_ref().and_then(|file| file.hosts.get(&host.name())?.agent_port);
         let port = stated.map_or(self.args.agent_port, u16::from);
         if facts.ports_in_use.contains(&port) {
             return Err(host.refusal(

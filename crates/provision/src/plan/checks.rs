@@ -40,14 +40,14 @@ pub(super) fn platform(host: &Host, programs: &Programs) -> Result<(), Failure> 
     if host.needs_programs() { programs.for_host(host).map(drop) } else { Ok(()) }
 }
 
-pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failure> {
-    let fleet = planner.fleet;
+pub(super) fn membership(host: &Host, planner: &Planner) -> Result<(), Failure> {
+    let fleet = &planner.fleet;
     let name = host.name();
-    if host.is_foreign(planner.ca) {
+    if host.is_foreign(planner.ca.as_deref()) {
         let foreign = planner
             .hosts
             .iter()
-            .filter(|it| it.is_foreign(planner.ca) && it.other_fleet(fleet).is_none());
+            .filter(|it| it.is_foreign(planner.ca.as_deref()) && it.other_fleet(fleet).is_none());
         let next = format!(
             "if it has missed a new CA, or you have lost the fleet's folder: `deployinator recover {}`. \
              Otherwise select its fleet with `--fleet NAME`. If another admin has set it up, they can run this command, \
@@ -62,9 +62,7 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
             format!("if this machine replaces it, first run `deployinator recover --lost {name}`");
         return Err(host.refusal(&cause, &next));
     }
-    if (host.is_new() || host.has_lost_state())
-        && planner.record.formed
-        && planner.members.is_none()
+    if (host.is_new() || host.has_lost_state()) && planner.local.formed && planner.members.is_none()
     {
         let cause = format!("it cannot join fleet {fleet}, whose cluster does not answer");
         return Err(Failure { exit: Exit::Unavailable, ..host.refusal(&cause, RECOVER_HINT) });

@@ -5,7 +5,7 @@ use model::{HostId, Release, ServiceName};
 
 use super::{HostPlan, Planner, checks::added_services};
 
-impl Planner<'_> {
+impl Planner {
     pub(super) fn empty_folder_warnings(&self, plans: &[HostPlan]) -> Vec<String> {
         let mut warnings = Vec::new();
         for (host, name, status) in self.additions(plans) {

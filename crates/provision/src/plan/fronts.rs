@@ -17,14 +17,14 @@ use crate::{
     record::{FleetRecord, SiteRecord, site::Site},
 };
 
-impl Planner<'_> {
+impl Planner {
     pub(super) fn plan_fronts(
         &self,
         record: &FleetRecord,
         plans: &[HostPlan],
     ) -> Result<Vec<Front>, Failure> {
         let mut fronts = Vec::new();
-        for host in self.hosts {
+        for host in &self.hosts {
             let name = host.name();
             let own = record
                 .served_sites()
@@ -86,7 +86,7 @@ impl Planner<'_> {
             .sites
             .iter()
             .filter(|it| it.options.no_domain)
-            .filter_map(|it| self.stored.site(&it.service));
+            .filter_map(|it| self.stored().site(&it.service));
         let mut warnings: Vec<_> =
             removed.map(|site| format!("{} goes offline", site.options.urls())).collect();
         for request in self
@@ -95,7 +95,7 @@ impl Planner<'_> {
             .filter(|it| it.options.features.disable.contains(&Feature::Directives))
         {
             let service = &request.service;
-            if self.stored.site(service).is_some_and(|site| site.active_directives().is_some()) {
+            if self.stored().site(service).is_some_and(|site| site.active_directives().is_some()) {
                 warnings.push(format!("the directives of {service} are deleted, with any password or other limit on access"));
             }
         }
@@ -115,7 +115,7 @@ impl Planner<'_> {
 
     fn directives_warning(&self, planned: &FrontSite) -> Option<String> {
         let service = &planned.site.service;
-        if self.stored.site(service).is_some() || self.request(service)?.directives.is_some() {
+        if self.stored().site(service).is_some() || self.request(service)?.directives.is_some() {
             return None;
         }
         if planned.directives.is_some() {

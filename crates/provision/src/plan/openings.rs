@@ -26,7 +26,7 @@ struct RequiredConnection<'a> {
     rule_source: Option<IpAddr>,
 }
 
-impl Planner<'_> {
+impl Planner {
     /// The rules to add on one host, and the needed ports that a rule of the user denies.
     pub(super) fn openings(
         &self,

@@ -13,11 +13,11 @@ pub(crate) fn supports_fast_rollouts(version: &str) -> bool {
     version_number(version).is_none_or(|number| number >= [0, 5, 0])
 }
 
-impl Planner<'_> {
+impl Planner {
     /// Whether the fleet is at level 5, or will be once it has formed.
     pub(super) fn has_level_5(&self) -> bool {
         let mut versions = self.hosts.iter().filter_map(|host| host.facts.version.as_deref());
-        let level_suffices = !self.record.formed || self.status.fleet_level >= since::FAST_ROLLOUTS;
+        let level_suffices = !self.local.formed || self.status.fleet_level >= since::FAST_ROLLOUTS;
         level_suffices && versions.all(supports_fast_rollouts) && !self.findings.has_old_programs
     }
 
@@ -26,7 +26,7 @@ impl Planner<'_> {
     }
 
     pub(super) fn is_new_site(&self, service: &ServiceName) -> bool {
-        self.stored.services.get(service).is_none_or(|it| it.ports.is_none())
+        self.stored().services.get(service).is_none_or(|it| it.ports.is_none())
     }
 
     /// New sites, new workers, and the services of `--fast`.
@@ -71,7 +71,7 @@ impl Planner<'_> {
                 .service(name.as_str())
                 .is_some_and(|it| it.effective_policy() != Policy::default().into());
             let is_known = self.status.service(name.as_str()).is_some()
-                || self.stored.services.get(name).is_some_and(|it| !it.is_removed());
+                || self.stored().services.get(name).is_some_and(|it| !it.is_removed());
             (gets_site && self.is_new_site(name) && !has_own_policy)
                 || (!is_known && service.port().is_none())
         });

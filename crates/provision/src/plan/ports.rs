@@ -18,7 +18,7 @@ const FIRST_CHECK_PORT: u16 = 8079;
 /// The distance from a service's port to its second one.
 const BESIDE_OFFSET: usize = 100;
 
-impl Planner<'_> {
+impl Planner {
     pub(super) fn choose_ports(
         &self,
         record: &mut FleetRecord,
@@ -57,7 +57,8 @@ impl Planner<'_> {
         used.insert(port);
 
         // Earlier releases gave sites on different hosts the same check port.
-        let gains_host = self.stored.services.get(name).is_none_or(|it| it.hosts != service.hosts);
+        let gains_host =
+            self.stored().services.get(name).is_none_or(|it| it.hosts != service.hosts);
         let neighbours = record
             .services
             .iter()

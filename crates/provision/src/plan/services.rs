@@ -11,9 +11,9 @@ use crate::{
     record::files::{self, CONFIG_DIR, ConfigFiles},
 };
 
-impl Planner<'_> {
+impl Planner {
     pub(super) fn named_services(&self, host: &Host) -> Vec<ServiceName> {
-        match self.file {
+        match &self.file {
             Some(file) => file.services_of(&host.name()),
             None => self.args.service.clone(),
         }
@@ -76,7 +76,7 @@ impl Planner<'_> {
         name: &ServiceName,
         files: &mut ConfigFiles,
     ) -> Result<(), Failure> {
-        let Setup { probe, user, .. } = self.args;
+        let Setup { probe, user, .. } = &self.args;
         let value = |keys: &[&str]| files.value(&[&["service", name.as_str()], keys].concat());
         // On a new host, a user-provided file that sets no account supplements the generated
         // service file.
@@ -84,7 +84,7 @@ impl Planner<'_> {
             && host.facts.files.value(&["service", name.as_str()]).is_some()
             && value(&["user"]).is_none();
         let is_missing = value(&[]).is_none() || is_partial;
-        if is_missing && self.stored.services.get(name).is_some_and(|it| !it.is_removed()) {
+        if is_missing && self.stored().services.get(name).is_some_and(|it| !it.is_removed()) {
             self.add_recorded_service(name, files);
         } else if is_missing {
             // A domain's balancer checks the port anyway, so a TCP probe would only override the
@@ -110,8 +110,8 @@ impl Planner<'_> {
 
     /// Adds the service's files from the record. `--port`, `--probe` and `--user` override them.
     fn add_recorded_service(&self, name: &ServiceName, files: &mut ConfigFiles) {
-        let mut own = self.stored.service_files(name);
-        let has_site = self.stored.site(name).is_some();
+        let mut own = self.stored().service_files(name);
+        let has_site = self.stored().site(name).is_some();
         for (option, keys, value) in self.options(name) {
             if own.service_value(name, keys).as_ref() == Some(&value)
                 || (option == "--port" && has_site)
@@ -149,7 +149,7 @@ impl Planner<'_> {
         &self,
         name: &ServiceName,
     ) -> impl Iterator<Item = (&'static str, &'static [&'static str], Value)> {
-        let Setup { probe, user, .. } = self.args;
+        let Setup { probe, user, .. } = &self.args;
         let options: [(_, &'static [&'static str], Option<Value>); 3] = [
             ("--port", &["port"], self.port_of(name).map(|port| i64::from(port).into())),
             ("--probe", &["probe", "path"], probe.as_deref().map(Value::from)),

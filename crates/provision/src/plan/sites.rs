@@ -21,7 +21,7 @@ use crate::{
 /// limit of three leaves two for replacing hosts.
 pub(super) const FRONT_LIMIT: usize = 3;
 
-impl Planner<'_> {
+impl Planner {
     pub(super) fn request(&self, service: &ServiceName) -> Option<&SiteRequest> {
         self.sites.iter().find(|request| request.service == *service)
     }
@@ -30,7 +30,7 @@ impl Planner<'_> {
         for site in record.services.values_mut().filter_map(|it| it.site.as_mut()) {
             site.lagging.clear();
         }
-        for request in self.sites {
+        for request in &self.sites {
             let place = ["service", request.service.as_str(), "site", "domains"];
             self.edit_site(request, record).map_err(|failure| self.at_key(&place, failure))?;
         }
@@ -57,7 +57,7 @@ impl Planner<'_> {
             );
             return refuse(format!("no host runs {name}"), &next);
         }
-        if !self.stored.services.contains_key(name)
+        if !self.stored().services.contains_key(name)
             && request.fronts.is_empty()
             && (options.no_domain || changes_site)
         {
@@ -105,7 +105,7 @@ impl Planner<'_> {
         service.site.iter_mut().for_each(|site| site.fronts.clear());
         service.ports = None;
 
-        for host in self.hosts {
+        for host in &self.hosts {
             let files = record.files_of(&host.name());
             let has_key =
                 |file: &&String| files.only(file).service_value(name, &["balancer"]).is_some();

@@ -81,18 +81,24 @@ impl Fleet {
             }
         }
         Planner {
-            stored: &stored,
-            file: self.file.as_ref(),
-            sites: &sites,
-            findings: &self.findings,
-            status: &self.status,
-            args: &args,
-            fleet: &"prod".parse().unwrap(),
-            record: &Record { formed: self.formed, ..Record::new("ann.lee".parse().unwrap()) },
-            ca: Some("our CA"),
-            members: self.members.as_deref(),
-            programs: &Programs(vec![Build { processor: Some("x86_64"), programs: Vec::new() }]),
-            hosts: &self.hosts,
+            transaction: Transaction {
+                imported: stored.clone(),
+                record: stored,
+                hosts: Vec::new(),
+                outdated: BTreeSet::new(),
+            },
+            file: self.file.clone(),
+            sites,
+            findings: self.findings.clone(),
+            status: self.status.clone(),
+            args,
+            fleet: "prod".parse().unwrap(),
+            local: Record { formed: self.formed, ..Record::new("ann.lee".parse().unwrap()) },
+            own_name: None,
+            ca: Some("our CA".into()),
+            members: self.members.clone(),
+            programs: Programs(vec![Build { processor: Some("x86_64"), programs: Vec::new() }]),
+            hosts: self.hosts.clone(),
         }
         .plan()
     }

@@ -31,13 +31,13 @@ pub(super) async fn run(
 ) -> Result<Vec<String>, Failure> {
     let operator = Operator::new(operator.to_owned(), "setup");
     change.begin(session).await?;
-    if change.inputs.args.restores_record {
+    if change.planner.args.restores_record {
         let bans = backup.map(|it| it.bans.clone()).unwrap_or_default();
         session.seed_bans(&change.edits[0], &change.plan.record, bans).map_err(incomplete)?;
     }
     let features = change.write(session, true).map_err(incomplete)?;
 
-    let args = &change.inputs.args;
+    let args = &change.planner.args;
     let hosts = &change.plan.hosts;
     session.connect().await?;
     if session.members.is_ok() {
@@ -57,7 +57,7 @@ pub(super) async fn run(
         cluster::wait(session, &settings, args.timeout).await?;
     }
     let record = &change.plan.record;
-    let restores_limits = args.restores_record || change.inputs.transaction.has_gone_back();
+    let restores_limits = args.restores_record || change.planner.transaction.has_gone_back();
     if args.restores_record || (restores_limits && session.members.is_err()) {
         session.restore_bans(record).await.map_err(incomplete)?;
     }
@@ -78,8 +78,8 @@ pub(super) async fn run(
     policy::observe(session, &status, &mut change.plan.record);
     change.commit(session)?;
     session.remember_limits().await;
-    let serial = change.inputs.transaction.record.serial;
-    if let Some(file) = &change.inputs.file
+    let serial = change.planner.transaction.record.serial;
+    if let Some(file) = &change.planner.file
         && let Err(error) = file.update_serial(serial)
     {
         let path = file.path.display();
@@ -174,10 +174,10 @@ async fn set_policies(
 
 async fn set_stated_policies(
     session: &Session,
-    Change { inputs, plan, .. }: &Change,
+    Change { planner, plan, .. }: &Change,
     operator: &Operator,
 ) -> Result<(), Failure> {
-    let Some(file) = &inputs.file else { return Ok(()) };
+    let Some(file) = &planner.file else { return Ok(()) };
     for name in plan.record.placed_services() {
         let edit = |policy: &mut Policy, _| {
             if let Some(stated) = file.policy(name, &session.frontend.policy_text(policy))? {
@@ -185,7 +185,7 @@ async fn set_stated_policies(
             }
             Ok("setting its policy".to_owned())
         };
-        session.edit_policy(name, inputs.args.timeout, operator, edit).await?;
+        session.edit_policy(name, planner.args.timeout, operator, edit).await?;
     }
     Ok(())
 }
