@@ -11,6 +11,7 @@
 //! clients agree.
 
 pub mod application;
+pub mod archive;
 pub mod brief;
 pub mod calls;
 mod client;

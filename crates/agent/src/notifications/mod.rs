@@ -14,6 +14,7 @@ mod messages;
 mod probation;
 mod problems;
 mod queueing;
+mod restores;
 
 use std::{sync::Arc, time::Duration};
 

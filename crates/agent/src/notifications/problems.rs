@@ -12,7 +12,7 @@ use model::{
     fleet::{Message, Outbox, OutboxChange, Problem},
 };
 
-use super::{messages, probation};
+use super::{messages, probation, restores};
 
 type Timers = BTreeMap<(ServiceName, Problem), Timestamp>;
 
@@ -111,7 +111,8 @@ impl Tracker {
             let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
             for (key @ (service, problem), since) in &self.present_since {
                 let has_lasted = target.subscription.after_ms <= api::millis(now.since(*since))
-                    || probation::is_failure(problem);
+                    || probation::is_failure(problem)
+                    || restores::is_restore(problem);
                 if has_lasted && target.subscription.covers(problem) && !target.open.contains(key) {
                     let has_own_message =
                         *problem == Problem::Down || warnings.contains_key(problem);

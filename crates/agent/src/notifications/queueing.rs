@@ -7,7 +7,7 @@ use host::clock;
 use model::fleet::{Fleet, OutboxChange, Subscription};
 use tokio::time::sleep;
 
-use super::{commit, expiry, jobs, messages, probation, problems::Tracker};
+use super::{commit, expiry, jobs, messages, probation, problems::Tracker, restores};
 use crate::{
     cluster::link::Link,
     context::Context,
@@ -36,6 +36,7 @@ pub(super) async fn run(task: Task, context: &Context, link: &Link) {
                     let mut warnings = expiry::warnings(&hosts, SystemTime::now());
                     warnings.extend(jobs::warnings(&status, &fleet().outbox));
                     warnings.extend(probation::warnings(&fleet(), &status));
+                    warnings.extend(restores::messages(&fleet(), clock::wall()));
                     if let Some(view) = context.leadership.view() {
                         let outages = silent_balancers::outages(&fleet(), &view);
                         warnings.extend(outages.iter().map(messages::silent_balancer));

@@ -8,7 +8,10 @@ use std::{collections::BTreeSet, io, time::Duration};
 use host::ledger;
 use model::{
     Fence, ServiceName,
-    fleet::{Mutation, Operator, PhaseKind, Reply, Request, ServiceAssignment},
+    fleet::{
+        DataRestore, Mutation, Operator, PhaseKind, Reply, Report, Request, ServiceAssignment,
+        since,
+    },
 };
 use ports::fault::Chain;
 use tokio::time::{sleep, timeout};
@@ -149,6 +152,19 @@ impl Claim {
             }
         }
         Ok(())
+    }
+
+    /// Records a restore in the events of `service`.
+    pub(crate) async fn report(
+        &self,
+        service: ServiceName,
+        restore: DataRestore,
+    ) -> io::Result<()> {
+        if self.host.assignments.borrow().level < since::DATA_RESTORES {
+            return Ok(());
+        }
+        let host = self.host.link.host().clone();
+        self.propose(Mutation::Report { host, service, report: Report::DataRestore(restore) }).await
     }
 
     /// Also waits until the assignment shows the result.

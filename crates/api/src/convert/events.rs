@@ -104,6 +104,7 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
             Detail::Asked(v1::Asked { what: action, by: Some(by.into()) })
         }
         EventKind::Enrolled
+        | EventKind::DataRestore { .. }
         | EventKind::HangRestart { .. }
         | EventKind::Probation { .. }
         | EventKind::StopsFirst

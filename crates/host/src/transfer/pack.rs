@@ -39,9 +39,10 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// Writes the existing folders without the [`END_MARKER`]. Returns the number of sockets, FIFOs and
 /// devices that it left out.
-pub fn pack(folders: &[Folder], output: &mut dyn Write) -> io::Result<u64> {
+pub fn pack(folders: &[Folder], comment: &str, output: &mut dyn Write) -> io::Result<u64> {
     let mut packer =
         Packer { output, buffer: vec![0; BUFFER_BYTES], linked: HashMap::new(), skipped: 0 };
+    packer.write_comment(comment)?;
     for folder in distinct(folders).into_iter().filter(|it| it.exists()) {
         packer.linked.clear();
         walk(folder, &mut |name, handle, metadata| packer.append(folder, name, handle, metadata))?;
@@ -111,6 +112,22 @@ struct Packer<'a> {
 }
 
 impl Packer<'_> {
+    fn write_comment(&mut self, comment: &str) -> io::Result<()> {
+        // A pax record begins with its length, which counts its own digits.
+        let text = format!(" comment={comment}\n");
+        let with_digits = |length: usize| text.len() + length.to_string().len();
+        let length = with_digits(with_digits(text.len())) as u64;
+
+        let mut header = Header::new_ustar();
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(length);
+        self.write_header(header, EntryType::XGlobalHeader, Path::new("pax_global_header"), b"")?;
+        write!(self.output, "{length}{text}")?;
+        self.pad(length)
+    }
+
     fn append(
         &mut self,
         folder: &Folder,

@@ -54,7 +54,7 @@ impl Host {
 
     fn save(&self) -> Vec<u8> {
         let mut archive = Vec::new();
-        pack(&self.folders, &mut archive).unwrap();
+        pack(&self.folders, "label", &mut archive).unwrap();
         archive.extend(END_MARKER);
         archive
     }
@@ -229,7 +229,7 @@ fn live_save_survives_changes_and_follows_no_link() {
     let source = Host::new("new");
     fs::create_dir(source.path("a/dir")).unwrap();
     let mut output = Changing(&source, Vec::new());
-    pack(&source.folders, &mut output).unwrap();
+    pack(&source.folders, "label", &mut output).unwrap();
     output.1.extend(END_MARKER);
 
     let target = Host::new("old");
@@ -268,7 +268,7 @@ fn link_that_the_service_can_redirect_is_refused() {
 
     fs::set_permissions(host.path("a"), Permissions::from_mode(0o777)).unwrap();
     folder.check_replaceable().unwrap_err();
-    pack(&[folder], &mut io::sink()).unwrap_err();
+    pack(&[folder], "label", &mut io::sink()).unwrap_err();
 }
 
 #[test]

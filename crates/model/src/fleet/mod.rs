@@ -83,6 +83,7 @@ pub use self::{
         Availability, Declaration, Host, HostService,
         data_host::DataHost,
         data_receipt::{DataReceipt, ReceiptState},
+        data_restore::DataRestore,
         enrolment::Enrolment,
     },
     jobs::{

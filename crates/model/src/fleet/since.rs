@@ -171,3 +171,5 @@ pub const QUICK_REVERTS: u32 = 7;
 pub const HEALTH_KEYS: u32 = 7;
 /// A service that never ran takes the first of several hosts as its data host.
 pub const FIRST_DATA_HOSTS: u32 = 7;
+/// An event records a restore of data. That, or `hosts admit`, lets a host retry a failed start.
+pub const DATA_RESTORES: u32 = 7;

@@ -125,6 +125,12 @@ impl Audit {
         pending.write(mutation, &result, State::Closed);
     }
 
+    /// Adds the result of an announced call whose work has outlasted its handler.
+    pub(crate) fn conclude(&self, error: Option<&str>) {
+        let result = error.map_or("done".to_owned(), |error| format!("refused: {error}"));
+        self.lock().write(None, &result, State::Closed);
+    }
+
     fn lock(&self) -> MutexGuard<'_, Pending> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -170,6 +170,7 @@ labels! {
     Report::Abandoned { .. } => "abandoned",
     Report::DataReceived(_) => "data received",
     Report::DataMissing(_) => "data missing",
+    Report::DataRestore(_) => "data restore",
     Report::Hung { .. } => "hung",
     Report::Parked { .. } => "parked",
     Report::Availability { .. } => "availability",

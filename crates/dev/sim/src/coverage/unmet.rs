@@ -51,6 +51,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
         "data missing",
         "disks do not go back, so only an outdated assignment causes it",
     ),
+    (Group::Report, "data restore", "the agent sends it, not the host machine"),
     (Group::Report, "hung", "no release sets restart_if_hung"),
     (Group::Command, "log reverted", "the log has no replicas"),
     (Group::Command, "set lost", "commands over SSH are not simulated"),

@@ -203,6 +203,9 @@ impl Mutation {
             Self::Report { report: Report::Hung { .. }, .. } => {
                 Some(("restarts after a hang", since::HEALTH_KEYS))
             }
+            Self::Report { report: Report::DataRestore(_), .. } => {
+                Some(("records of restores", since::DATA_RESTORES))
+            }
             Self::LogReverted { .. } => Some(("records of reverted logs", since::REVERTED_LOGS)),
             Self::SetLost { .. } => Some(("records of lost hosts", since::LOST_HOSTS)),
             Self::Outbox(_) => Some(("notifications", since::NOTIFICATIONS)),

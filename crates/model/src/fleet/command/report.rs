@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        Availability, DataReceipt, Holdings, JobReport, Overlap, PhaseKind, Refusal, Rejection,
-        RemovalState, Reply, context::ServiceContext,
+        Availability, DataReceipt, DataRestore, Holdings, JobReport, Overlap, PhaseKind, Refusal,
+        Rejection, RemovalState, Reply, context::ServiceContext,
     },
     secrets::StoredSecrets,
     system::SystemReport,
@@ -32,6 +32,8 @@ pub enum Report {
     DataReceived(DataReceipt),
     /// The data host's disk lacks this receipt (fleet level 7).
     DataMissing(DataReceipt),
+    /// A restore of the persistent folders has ended (fleet level 7).
+    DataRestore(DataRestore),
     /// The host restarts the service under `restart_if_hung` (fleet level 7).
     Hung { unanswered_for: std::time::Duration },
     /// The change enters another phase. The first transition, from `Granted`, requests permission
@@ -113,6 +115,7 @@ impl Report {
             Self::Overlap(_) => "on its other port".to_owned(),
             Self::Secrets(_) => "on its secrets".to_owned(),
             Self::Removal { .. } => "on its removal".to_owned(),
+            Self::DataRestore(_) => "on a restore".to_owned(),
             Self::Hung { .. } => "on a hang".to_owned(),
             Self::Disk(_) | Self::DataReceived(_) | Self::DataMissing(_) => {
                 "on its disk".to_owned()
@@ -209,6 +212,7 @@ impl ServiceContext<'_> {
                 let seconds = unanswered_for.as_secs();
                 self.emit(None, Some(host), crate::fleet::EventKind::HangRestart { seconds });
             }
+            Report::DataRestore(restore) => self.on_data_restore(host, restore)?,
             Report::DataReceived(receipt) => self.on_data_received(host, *receipt),
             Report::DataMissing(receipt) => self.on_data_missing(host, *receipt),
             Report::PhaseChanged { fence, from, to, reason } => {

@@ -51,6 +51,9 @@ pub enum EventKind {
     RolloutEnded {
         outcome: Outcome,
     },
+    DataRestore {
+        restore: super::DataRestore,
+    },
     /// The service answered no probe for this long.
     HangRestart {
         seconds: u64,
@@ -221,6 +224,7 @@ impl EventKind {
             Self::RolloutBegan { .. } => "rollout_began",
             Self::RolloutPhaseChanged { .. } => "rollout_moved",
             Self::RolloutEnded { .. } => "rollout_ended",
+            Self::DataRestore { .. } => "data_restore",
             Self::HangRestart { .. } => "hang_restart",
             Self::Probation { .. } => "probation",
             Self::Paused { .. } => "paused",

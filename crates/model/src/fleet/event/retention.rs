@@ -34,6 +34,7 @@ impl Event {
             }
             EventKind::RolloutBegan { .. }
             | EventKind::RolloutEnded { .. }
+            | EventKind::DataRestore { .. }
             | EventKind::Probation { .. }
             | EventKind::Paused { .. }
             | EventKind::Resumed { .. }

@@ -39,6 +39,7 @@ impl fmt::Display for EventKind {
             Self::RolloutPhaseChanged { phase } => write!(f, "{phase}"),
             Self::RolloutEnded { outcome: Outcome::Superseded { by } } => write!(f, "superseded by {by}"),
             Self::RolloutEnded { outcome } => f.write_str(outcome.label()),
+            Self::DataRestore { restore } => write!(f, "{restore}"),
             Self::HangRestart { seconds } => write!(f, "restarting: no answer for {seconds}s (restart_if_hung)"),
             Self::Probation { state } => write!(f, "{state}"),
             Self::Paused { by } => f.write_str("paused").and_then(|()| write_by(f, by)),

@@ -117,6 +117,7 @@ impl ServiceContext<'_> {
         }
 
         self.host_mut(host)?.parked = None;
+        self.allow_another_start(host)?;
         if self.service.stopped().is_none() {
             self.drop_outdated_release(host)?;
             self.return_to_service(host)?;

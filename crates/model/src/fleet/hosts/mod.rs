@@ -4,6 +4,7 @@
 mod availability;
 pub(super) mod data_host;
 pub(super) mod data_receipt;
+pub(super) mod data_restore;
 mod departure;
 pub(super) mod enrolment;
 mod exclusion;

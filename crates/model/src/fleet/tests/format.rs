@@ -159,7 +159,14 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
     mutations.push(Mutation::LogReverted { host: h(1) });
     mutations.push(Mutation::SetLost { host: h(1), is_lost: true, by: by("because") });
     let receipt = crate::fleet::DataReceipt { since: fence, written: crate::Timestamp(9) };
-    for report in [Report::DataReceived(receipt), Report::DataMissing(receipt)] {
+    let restore = crate::fleet::DataRestore {
+        by: "ann".into(),
+        content: "empty folders".into(),
+        error: None,
+    };
+    for report in
+        [Report::DataReceived(receipt), Report::DataMissing(receipt), Report::DataRestore(restore)]
+    {
         mutations.push(Mutation::Report { host: h(1), service: web(), report });
     }
     let report = Report::Hung { unanswered_for: std::time::Duration::from_secs(60) };

@@ -317,6 +317,7 @@ pub(super) fn report_name(report: &Report) -> String {
         Report::Abandoned { .. } => "abandoned".into(),
         Report::DataReceived(_) => "data received".into(),
         Report::DataMissing(_) => "data missing".into(),
+        Report::DataRestore(_) => "data restore".into(),
         Report::Hung { .. } => "hung".into(),
         Report::Parked { .. } => "parked".into(),
         Report::Availability { availability, .. } => format!("{availability}"),

@@ -8,6 +8,7 @@ use std::{
 };
 
 use api::{
+    archive::Label,
     refusal::rejected,
     v1::{self, data_response::Item, restore_data_request},
 };
@@ -90,9 +91,7 @@ impl Caller {
     }
 
     pub(super) fn fail(self, error: &io::Error) {
-        let text = model::output::sanitize(&error.to_string()).into_owned();
-        // An archive's names can exceed the size of a gRPC status. The cause is at the end.
-        let text = &text[text.char_indices().nth_back(1000).map_or(0, |(start, _)| start)..];
+        let text = describe(error);
         tracing::warn!(error = text, "a transfer of data has failed");
         let hint = "no data was deleted; fix the cause, and run the same command again";
         let status = if self.stop.is_cancelled() {
@@ -133,4 +132,19 @@ impl Read for Upload<'_> {
         }
         self.chunk.read(buffer)
     }
+}
+
+impl Upload<'_> {
+    /// The archive's label, if its first chunk has one.
+    pub(super) fn label(&mut self) -> io::Result<Option<Label>> {
+        // This receives the first chunk, and consumes none of it.
+        let _ = self.read(&mut [])?;
+        Ok(Label::read(self.chunk.get_ref()))
+    }
+}
+
+/// An archive's names can exceed the size of a gRPC status. The cause is at the end.
+pub(super) fn describe(error: &io::Error) -> String {
+    let mut text = model::output::sanitize(&error.to_string()).into_owned();
+    text.split_off(text.char_indices().nth_back(1000).map_or(0, |(start, _)| start))
 }

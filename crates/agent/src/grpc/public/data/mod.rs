@@ -105,8 +105,12 @@ fn open<M>(
     }
 
     let (caller, output) = Caller::new(role, services, host.context.stop.clone());
-    let reason = format!("requested by {}", incoming.caller.name);
-    Ok((Transfer { host, service, caller, reason }, output))
+    let caller_name = incoming.caller.name.clone();
+    let audit = incoming.audit.clone();
+    Ok((
+        Transfer { host, service, caller, caller_name, audit, dispatcher: dispatcher.clone() },
+        output,
+    ))
 }
 
 fn describe(

@@ -6,19 +6,25 @@ use std::{
     time::Duration,
 };
 
-use api::v1::{self, data_response::Item};
+use api::{
+    archive::Label,
+    v1::{self, data_response::Item},
+};
 use host::{
     driver::World,
     transfer::{END_MARKER, Folder, Restore, distinct, pack},
 };
-use model::ServiceName;
+use model::{ServiceName, fleet::DataRestore};
 use tokio::runtime::Handle;
 use tonic::Streaming;
 
-use super::caller::{Caller, Upload, WAIT_TIMEOUT};
-use crate::services::{
-    Services,
-    data_stops::{Claim, Stop},
+use super::caller::{Caller, Upload, WAIT_TIMEOUT, describe};
+use crate::{
+    grpc::{auth::audit::Audit, public::dispatch::Dispatcher},
+    services::{
+        Services,
+        data_stops::{Claim, Stop},
+    },
 };
 
 /// Lets a cancelled transfer end, so that its command can be repeated at once.
@@ -28,8 +34,9 @@ pub(super) struct Transfer {
     pub(super) host: Services,
     pub(super) service: ServiceName,
     pub(super) caller: Caller,
-    /// The reason of the drain.
-    pub(super) reason: String,
+    pub(super) caller_name: String,
+    pub(super) audit: Audit,
+    pub(super) dispatcher: Dispatcher,
 }
 
 /// The result to send once the services may start again, unless it was sent before.
@@ -37,14 +44,18 @@ type Outcome = io::Result<Option<v1::DataDone>>;
 
 impl Transfer {
     pub(super) fn spawn(self, steps: impl FnOnce(&Self, &Claim) -> Outcome + Send + 'static) {
+        self.audit.announce();
         tokio::task::spawn_blocking(move || {
-            if let Err(error) = self.run(steps) {
+            let outcome = self.run(steps);
+            self.audit.conclude(outcome.as_ref().err().map(describe).as_deref());
+            let send = |done| self.caller.send(Item::Done(done));
+            if let Err(error) = outcome.and_then(|done| done.map_or(Ok(()), send)) {
                 self.caller.fail(&error);
             }
         });
     }
 
-    fn run(&self, steps: impl FnOnce(&Self, &Claim) -> Outcome) -> io::Result<()> {
+    fn run(&self, steps: impl FnOnce(&Self, &Claim) -> Outcome) -> Outcome {
         let claim = self.caller.poll(CLAIM_TIMEOUT, || {
             Claim::new(&self.host, &self.caller.services)
                 .ok_or_else(|| format!("another transfer of the data of {}", self.service))
@@ -55,17 +66,18 @@ impl Transfer {
         let _ =
             Handle::current().block_on(self.host.context.stop.run_until_cancelled(claim.admit()));
         drop(claim);
-        outcome?.map_or(Ok(()), |done| self.caller.send(Item::Done(done)))
+        outcome
     }
 
     pub(super) fn save(&self, claim: &Claim, request: &v1::SaveDataRequest) -> Outcome {
         if !self.folders()?.iter().any(Folder::exists) {
             return Err(io::Error::other(format!("this host has no data of {}", self.service)));
         }
-        let stops = if request.live { Vec::new() } else { self.stop(claim)? };
+        let action = if request.keep_stopped { "move" } else { "save" };
+        let stops = if request.live { Vec::new() } else { self.stop(claim, action)? };
 
         let mut output = BufWriter::with_capacity(api::DATA_CHUNK_BYTES, &self.caller);
-        let packed = pack(&self.folders()?, &mut output);
+        let packed = pack(&self.folders()?, &self.label()?.to_comment(), &mut output);
         // Dropping the writer would wait for a stalled caller again.
         let rest = output.into_parts().1.unwrap_or_default();
         let skipped = packed?;
@@ -87,11 +99,38 @@ impl Transfer {
         Ok(None)
     }
 
+    fn label(&self) -> io::Result<Label> {
+        let status = self.dispatcher.status_before_proposal(Some(&self.service));
+        let status = self.caller.wait(WAIT_TIMEOUT, status)?.services.pop().unwrap_or_default();
+        let host = self.host.link.host().as_str();
+        Ok(Label::new(self.service.clone(), &status, host, host::clock::wall().0))
+    }
+
     pub(super) fn restore(
         &self,
         claim: &Claim,
         archive: Option<Streaming<v1::RestoreDataRequest>>,
     ) -> Outcome {
+        let caller = &self.caller;
+        let mut archive = archive.map(|input| Upload { caller, input, chunk: Default::default() });
+        let content = match &mut archive {
+            Some(archive) => archive.label()?.map_or("an archive".into(), |it| it.to_string()),
+            None => "empty folders".into(),
+        };
+        let outcome = self.replace_folders(claim, archive);
+
+        let error = outcome.as_ref().err().map(describe);
+        let restore = DataRestore { by: self.caller_name.clone(), content, error };
+        let report = claim.report(self.service.clone(), restore);
+        if let Some(Err(error)) =
+            Handle::current().block_on(self.host.context.stop.run_until_cancelled(report))
+        {
+            tracing::warn!(%error, "cannot record the restore as an event");
+        }
+        outcome
+    }
+
+    fn replace_folders(&self, claim: &Claim, archive: Option<Upload<'_>>) -> Outcome {
         for missing in self.folders()?.iter().filter(|it| !it.exists()) {
             self.world(missing)?.create_data_folders()?;
         }
@@ -102,14 +141,7 @@ impl Transfer {
         // A standby host's data is outdated, and must not go live beside the archive's data.
         let resets_rest =
             archive.is_none() || self.host.assignments.borrow().standby.contains(&self.service);
-        let mut skipped = 0;
-        if let Some(input) = archive {
-            skipped = restore.unpack(&mut Upload {
-                caller: &self.caller,
-                input,
-                chunk: Default::default(),
-            })?;
-        }
+        let skipped = archive.map_or(Ok(0), |mut archive| restore.unpack(&mut archive))?;
         for folder in distinct(&folders) {
             if restore.replaces(folder) {
                 continue;
@@ -124,7 +156,7 @@ impl Transfer {
         }
         restore.flush()?;
 
-        let stops = self.stop(claim)?;
+        let stops = self.stop(claim, "restore")?;
         if self.folders()? != folders {
             return Err(changed_release());
         }
@@ -134,9 +166,10 @@ impl Transfer {
     }
 
     /// Waits for jobs before the drain too, so that the service is not down meanwhile.
-    fn stop(&self, claim: &Claim) -> io::Result<Vec<Stop>> {
+    fn stop(&self, claim: &Claim, action: &str) -> io::Result<Vec<Stop>> {
+        let reason = format!("{action} requested by {}", self.caller_name);
         self.caller.poll(WAIT_TIMEOUT, || claim.check_quiet())?;
-        self.caller.wait(WAIT_TIMEOUT, claim.drain(&self.reason))??;
+        self.caller.wait(WAIT_TIMEOUT, claim.drain(&reason))??;
         self.caller.poll(WAIT_TIMEOUT, || claim.stops())
     }
 

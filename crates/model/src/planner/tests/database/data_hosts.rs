@@ -278,3 +278,18 @@ fn receipt_outlasts_the_log_and_the_hosts_membership() {
         fixture.assert_held("data_host_lost");
     }
 }
+
+#[test]
+fn admit_repeats_a_failed_first_start() {
+    for (level, expected) in [(LEVEL_6, ""), (LEVEL_7, "h2 b")] {
+        let mut fixture = standby();
+        remove(&mut fixture, 1);
+        fixture.failing_action = "h2 b";
+        fixture.submit(WEB, restore_on(2));
+        fixture.assert_held("host_failed");
+
+        fixture.failing_action = "";
+        fixture.harness.fleet.level = level;
+        assert_eq!(fixture.submit(WEB, Request::Admit { host: h(2) }), expected);
+    }
+}
