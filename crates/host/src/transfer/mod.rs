@@ -7,6 +7,7 @@
 //! Out of scope: stopping the services.
 
 mod folder;
+mod layout;
 mod pack;
 mod restore;
 #[cfg(test)]

@@ -290,3 +290,47 @@ fn files_get_the_ids_of_the_new_host() {
     assert_eq!([file.uid(), file.gid(), file.mode() & 0o777], [0x7805_0021, 0x7805_0022, 0]);
     assert_eq!(target.path("b/mark").metadata().unwrap().uid(), 61001);
 }
+
+/// Runs a script in a new folder, and returns its output.
+fn archive_from(script: &str) -> Vec<u8> {
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new("sh").args(["-ec", script]).current_dir(&dir).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    output.stdout
+}
+
+#[test]
+fn top_folder_may_be_the_persistent_one() {
+    for script in [
+        "tar -c a",
+        "mkdir a/a a/b; ln a/mark a/b/link; touch ._a .DS_Store; tar -c .",
+        "mkdir web; mv a web; touch ._web web/.DS_Store web/._a; tar -c ._web web",
+        "mv a x; mkdir b; mv x b/a; tar -c b/a",
+    ] {
+        let host = Host::new("old");
+        host.restore(&archive_from(&format!("mkdir a; printf new > a/mark; {script}")));
+        assert_eq!(host.marks(), ["new", "old"], "{script}");
+    }
+}
+
+#[test]
+fn printed_command_repacks_a_volume() {
+    let host = Host::new("old");
+    let volume = "printf new > mark; tar -cf FILE ./mark";
+    let refusal =
+        host.prepare(&archive_from(&format!("{volume}; cat FILE"))).err().unwrap().to_string();
+    let command = refusal.split('`').nth(1).unwrap();
+    host.restore(&archive_from(&format!("{volume}; {command}; cat repacked.tar")));
+    assert_eq!(host.marks(), ["new", "old"]);
+}
+
+#[test]
+fn name_with_a_line_break_is_never_cut() {
+    let host = Host::new("old");
+    let name = format!("a/{}\nend", "x".repeat(120));
+    let archive =
+        |format| archive_from(&format!("mkdir a; touch '{name}'; tar -c --format={format} a"));
+    assert!(host.prepare(&archive("pax")).is_err_and(|it| it.to_string().contains("line break")));
+    host.restore(&archive("gnu"));
+    assert!(host.path(&name).exists());
+}

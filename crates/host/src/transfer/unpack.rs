@@ -1,14 +1,14 @@
 //! Unpacks an untrusted tar archive into drafts that only the agent can reach.
 
 use std::{
-    cell::Cell,
+    cell::RefCell,
     collections::BTreeMap,
     ffi::OsStr,
     fs::File,
     io::{self, ErrorKind, Read},
     num::NonZero,
     os::unix::fs::FileExt as _,
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
 };
 
 use ports::supervisor::Container;
@@ -18,8 +18,11 @@ use rustix::{
 };
 use tar::{Entry, EntryType, Header};
 
-use super::{END_MARKER, Folder, distinct};
-use crate::{data, writable::with_path};
+use super::{
+    END_MARKER, Folder,
+    layout::{Layout, normalise},
+};
+use crate::writable::with_path;
 
 /// The `tar` crate keeps an entry's long names and sparse map in memory.
 const MAX_HEADER_BYTES: u64 = 4 << 20;
@@ -36,8 +39,9 @@ pub(super) fn unpack(
     source: &mut dyn Read,
     mut create_draft: impl FnMut(&Folder) -> io::Result<PathBuf>,
 ) -> io::Result<u64> {
-    let allowance = Cell::new(MAX_HEADER_BYTES);
-    let mut archive = tar::Archive::new(Input { source, allowance: &allowance });
+    let headers = RefCell::new(Some(Vec::new()));
+    let mut archive = tar::Archive::new(Input { source, headers: &headers });
+    let mut layout = Layout::new(folders);
     let mut drafts = BTreeMap::new();
     let mut skipped = 0;
     for entry in archive.entries()? {
@@ -53,20 +57,19 @@ pub(super) fn unpack(
             continue;
         }
 
-        allowance.set(u64::MAX);
-        let (top, inner) = split(&name)?;
+        check_whole_names(&mut entry, &headers.take().unwrap_or_default())
+            .map_err(with_path(&name))?;
         if matches!(kind, EntryType::Fifo | EntryType::Char | EntryType::Block) {
             skipped += 1;
-        } else if !kind.is_dir() || top.iter().count() == 2 {
+        } else if let Some((folder, top, inner)) = layout.place(&name, kind.is_dir())? {
             if !drafts.contains_key(&top) {
-                let folder = find_folder(folders, &top)?;
                 let root = File::open(create_draft(folder)?)?;
                 drafts.insert(top.clone(), Draft { folder, root, buffer: vec![0; BUFFER_BYTES] });
             }
             let draft = drafts.get_mut(&top).expect("the draft was just added");
             draft.add(&top, &inner, &mut entry).map_err(with_path(&name))?;
         }
-        allowance.set(MAX_HEADER_BYTES);
+        headers.replace(Some(Vec::new()));
     }
 
     // The `tar` crate stops at the first block of zeros, which may also be damage.
@@ -85,7 +88,8 @@ pub(super) fn unpack(
 /// Treats the end of the input as an error. The `tar` crate would accept it between two entries.
 struct Input<'a> {
     source: &'a mut dyn Read,
-    allowance: &'a Cell<u64>,
+    /// Collects the bytes between the contents of two entries.
+    headers: &'a RefCell<Option<Vec<u8>>>,
 }
 
 impl Read for Input<'_> {
@@ -94,40 +98,28 @@ impl Read for Input<'_> {
         if count == 0 && !buffer.is_empty() {
             return Err(io::Error::new(ErrorKind::UnexpectedEof, "the archive is truncated"));
         }
-        self.allowance.set(self.allowance.get().checked_sub(count as u64).ok_or(ErrorKind::Other)?);
+        if let Some(headers) = &mut *self.headers.borrow_mut() {
+            headers.extend(&buffer[..count]);
+            if headers.len() as u64 > MAX_HEADER_BYTES {
+                return Err(ErrorKind::Other.into());
+            }
+        }
         Ok(count)
     }
 }
 
-/// Splits a name into `SERVICE/FOLDER` and the rest.
-fn split(name: &Path) -> io::Result<(PathBuf, PathBuf)> {
-    let parts = name.components().filter(|part| *part != Component::CurDir);
-    if !parts.clone().all(|part| matches!(part, Component::Normal(_))) {
-        return Err(io::Error::other(format!("{} is outside its folder", name.display())));
+/// The `tar` crate drops a pax record with a line break, and then uses the header's shortened name.
+fn check_whole_names(entry: &mut Entry<impl Read>, headers: &[u8]) -> io::Result<()> {
+    let records: Vec<_> = entry.pax_extensions()?.into_iter().flatten().collect();
+    let is_dropped = |key: &str| {
+        let marker = format!(" {key}=");
+        headers.windows(marker.len()).any(|it| it == marker.as_bytes())
+            && records.iter().flatten().all(|it| it.key() != Ok(key))
+    };
+    if records.iter().any(Result::is_err) && (is_dropped("path") || is_dropped("linkpath")) {
+        return Err(io::Error::other("a name with a line break needs `tar --format=gnu`"));
     }
-    Ok((parts.clone().take(2).collect(), parts.skip(2).collect()))
-}
-
-/// The service may have been renamed since the save, or changed between a folder and an image.
-fn find_folder<'a>(folders: &'a [Folder], top: &Path) -> io::Result<&'a Folder> {
-    let name = top.iter().nth(1).unwrap_or_default().to_string_lossy().replace('+', "/");
-    let name = Path::new(&name);
-    let all = distinct(folders);
-    let exact = folders.iter().find(|it| it.archive_name() == top);
-    let mut matching = all.iter().filter(|it| match exact {
-        Some(exact) => it.path == exact.path,
-        None => it.name == name || data::is_alias(&it.name, name),
-    });
-    if let (Some(only), None) = (matching.next(), matching.next()) {
-        return Ok(only);
-    }
-
-    let names: Vec<_> = all.iter().map(|it| it.archive_name().display().to_string()).collect();
-    Err(io::Error::other(format!(
-        "the archive has {}, which is not a persistent folder; expected {}",
-        top.display(),
-        names.join(", ")
-    )))
+    Ok(())
 }
 
 struct Draft<'a> {
@@ -159,11 +151,11 @@ impl Draft<'_> {
             _ if name == "." => return Err(io::Error::other("it must be a folder")),
             EntryType::Symlink => fs::symlinkat(&target, &parent, name)?,
             EntryType::Link => {
-                let (_, first) =
-                    split(&target).ok().filter(|(other, _)| other == top).ok_or_else(|| {
-                        io::Error::other("it is a hard link to a file outside its folder")
-                    })?;
-                let (first_parent, first) = self.open_parent(&first)?;
+                let target = normalise(&target).unwrap_or_default();
+                let first = target.strip_prefix(top).map_err(|_| {
+                    io::Error::other("it is a hard link to a file outside its folder")
+                })?;
+                let (first_parent, first) = self.open_parent(first)?;
                 fs::linkat(first_parent, first, &parent, name, AtFlags::empty())?;
                 // The target may be a symbolic link, which a change of mode would follow.
                 return parent.set_modified(parent_time);

@@ -40,9 +40,10 @@ const KEY_EXTENSIONS: [&str; 5] = ["key", "p12", "pfx", "ppk", "jks"];
 /// Files that may be keys or certificates, so that their content decides. Cloud providers put keys
 /// into JSON.
 const AMBIGUOUS_EXTENSIONS: [&str; 4] = ["", "pem", "p8", "json"];
+const BACKUP_EXTENSIONS: [&str; 6] = ["", "tar", "backup", "bak", "json", "new"];
 const MAX_KEY_BYTES: u64 = 32 << 10;
 
-/// Whether the entry at `path`, below `root`, is a git repository, or a file with credentials.
+/// Whether the entry at `path`, below `root`, is a git repository, a backup, or a file with credentials.
 pub(super) fn is_secret(root: &Path, path: &Path, metadata: &Metadata) -> bool {
     // Look at the parents only, so that a repository is reported once and not with the files inside
     // it.
@@ -57,6 +58,7 @@ pub(super) fn is_secret(root: &Path, path: &Path, metadata: &Metadata) -> bool {
     }
     if is_environment_file(path)
         || is_composer_login(root, path)
+        || (BACKUP_EXTENSIONS.contains(&&*extension) && is_backup(&root.join(path)))
         || USUAL_FILES.iter().any(|usual| path.ends_with(usual))
     {
         return true;
@@ -66,6 +68,13 @@ pub(super) fn is_secret(root: &Path, path: &Path, metadata: &Metadata) -> bool {
         || (AMBIGUOUS_EXTENSIONS.contains(&&*extension)
             && metadata.len() <= MAX_KEY_BYTES
             && head(&root.join(path), MAX_KEY_BYTES).is_some_and(has_key))
+}
+
+/// Whether `data save` or `cluster backup` has written this file.
+fn is_backup(file: &Path) -> bool {
+    let head = head(file, 1024).unwrap_or_default();
+    api::archive::Label::find(head.as_bytes()).is_some()
+        || (head.starts_with(r#"{"format":"#) && head.contains(r#""taken_by":"#))
 }
 
 pub(crate) fn is_environment_file(path: &Path) -> bool {
