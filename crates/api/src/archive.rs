@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use model::{ApplicationName, ReleaseId, ServiceName};
+use model::{ApplicationName, Release, ReleaseId, ServiceName};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -78,6 +78,13 @@ impl fmt::Display for Label {
 }
 
 impl ServiceStatus {
+    /// Whether the completed release names persistent folders for the service.
+    #[must_use]
+    pub fn has_folders(&self) -> bool {
+        let Some(Ok(release)) = self.completed.clone().map(Release::try_from) else { return false };
+        self.service.parse().ok().and_then(|name| release.service(&name)?.persistent()).is_some()
+    }
+
     /// The releases whose migrations have succeeded for this host.
     pub fn migrated_on<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a String> {
         let succeeded = self.migrations.iter().filter(move |it| {

@@ -448,7 +448,9 @@ fn replace_with_folder(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) 
 fn copy_subfolders(root: &Path, folder: &Path, to: &Path) -> io::Result<()> {
     match root.join(folder).canonicalize() {
         // A link in a Nix release can lead anywhere.
-        Ok(from) if from.starts_with(root.canonicalize()?) => copy_folders(&from, to),
+        Ok(from) if root.exists() && from.starts_with(root.canonicalize()?) => {
+            copy_folders(&from, to)
+        }
         _ => Ok(()),
     }
 }

@@ -1,7 +1,9 @@
 //! `data`: saves, restores and moves persistent folders. The agent that has a stream stops and
 //! starts the services, so an interrupted command has nothing to undo.
 
+mod archive;
 mod location;
+mod migrations;
 mod relocate;
 mod restore;
 mod save;
@@ -11,7 +13,7 @@ use api::v1::ServiceStatus;
 
 use super::{
     Context, check_quorum, into_service,
-    shared::{confirm, fleet_level, host_data},
+    shared::{confirm, fleet_level},
 };
 use crate::{
     args::{Data, DataArgs},
@@ -28,7 +30,7 @@ pub(super) async fn run(context: &mut Context, args: Data) -> Result<u8, Failure
 
 /// The current status of the selected service.
 async fn service(context: &Context, args: &DataArgs) -> Result<ServiceStatus, Failure> {
-    let name = context.service_where(args.service_arg.name(), host_data::has_folders).await?;
+    let name = context.service_where(args.service_arg.name(), ServiceStatus::has_folders).await?;
     let status = context.client.status(Some(&name)).await?;
     check_quorum(&status, &format!("find the data of {name}"))?;
     fleet_level::check_at_least(model::fleet::since::DATA_HOSTS, &status, "this command")?;

@@ -24,6 +24,17 @@ pub(super) fn shown_part(output: &str) -> String {
         .collect()
 }
 
+/// The end of a message about a failed start.
+pub(crate) fn failure_with_output(failure: &api::v1::HostFailure) -> String {
+    let mut text = format!(": {}", failure.reason);
+    text.extend(
+        shown_part(&failure.tail)
+            .lines()
+            .map(|line| format!("\n  {} {line}", super::paint::GUTTER)),
+    );
+    text
+}
+
 /// Omits the words with digits, because times, pids and ports differ between repetitions of one
 /// failure.
 fn fingerprint(text: &str) -> String {

@@ -59,6 +59,7 @@ pub(crate) use self::{
         backup_line, contract_line, contract_remedy, contract_report, database_lines, schema_line,
     },
     done::Done,
+    failure_output::failure_with_output,
     fleet_options::{set_fleet_name, set_fleet_options},
     gates::{frozen_by, gate_line},
     hosts_list::host_summary,

@@ -88,22 +88,7 @@ impl World {
         if let Some(secrets) = &self.secrets {
             secrets.before_start().await?;
         }
-        if let Some(file) = self.secrets_file(release).filter(|file| !file.path.exists()) {
-            let assigned = self.context.assignments.borrow().clone();
-            let why = match &self.definitions.service {
-                Some(service) if assigned.secrets.get(service).is_some_and(|it| !it.is_granted) => {
-                    format!(
-                        "this host has no grant. If you trust it: `deployinator secrets grant {} --service {service}`",
-                        self.environment.get("DEPLOYINATOR_HOST").map_or("HOST", String::as_str)
-                    )
-                }
-                _ => format!(
-                    "{} is missing; the agent fetches it from other hosts",
-                    file.path.display()
-                ),
-            };
-            return Err(Fault::new(FaultKind::Transient, "read the secrets", why));
-        }
+        self.check_secrets(release)?;
         if let Some(rule) = &self.metadata {
             rule.renew(Duration::ZERO).await?;
         }
@@ -143,6 +128,26 @@ impl World {
                 container: container.map(Box::new),
             },
         })
+    }
+
+    pub(super) fn check_secrets(&self, release: &Release) -> Result<(), Fault> {
+        if let Some(file) = self.secrets_file(release).filter(|file| !file.path.exists()) {
+            let assigned = self.context.assignments.borrow().clone();
+            let why = match &self.definitions.service {
+                Some(service) if assigned.secrets.get(service).is_some_and(|it| !it.is_granted) => {
+                    format!(
+                        "this host has no grant. If you trust it: `deployinator secrets grant {} --service {service}`",
+                        self.environment.get("DEPLOYINATOR_HOST").map_or("HOST", String::as_str)
+                    )
+                }
+                _ => format!(
+                    "{} is missing; the agent fetches it from other hosts",
+                    file.path.display()
+                ),
+            };
+            return Err(Fault::new(FaultKind::Transient, "read the secrets", why));
+        }
+        Ok(())
     }
 
     /// Resolves the fleet's record of the release, once it is known to match the files in `root`.

@@ -74,7 +74,9 @@ impl Images {
 
     /// Reserves the service's range if needed, and returns its first id. The range is derived from
     /// the service's name, so it is usually the same on every host.
-    fn allocate_ids(&self) -> io::Result<u32> {
+    pub(crate) fn allocate_ids(&self) -> io::Result<u32> {
+        static LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
+        let _guard = LOCK.lock();
         if let Some(ids) = self.ids() {
             return Ok(ids.start);
         }

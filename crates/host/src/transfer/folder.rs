@@ -9,13 +9,14 @@ use std::{
 };
 
 use model::{Release, ServiceName};
-use ports::fault::Chain;
+use ports::{fault::Chain, supervisor::Account};
 use rustix::process::{getegid, geteuid};
 use supervisor::account;
 
 use crate::{
     data::{self, Data},
     driver::World,
+    images::Images,
     resolved::{ResolvedService, Runtime},
     writable::Folders,
 };
@@ -41,6 +42,14 @@ impl Folder {
     #[must_use]
     pub fn exists(&self) -> bool {
         self.path.symlink_metadata().is_ok()
+    }
+
+    /// The space that a restore may use.
+    #[must_use]
+    pub fn free_bytes(&self) -> Option<u64> {
+        let disk = self.path.ancestors().find_map(|it| rustix::fs::statvfs(it).ok())?;
+        let reserve = dirstore::Limits::default().reserve_bytes;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(reserve))
     }
 
     fn contains(&self, other: &Self) -> bool {
@@ -145,8 +154,17 @@ impl World {
     fn data_release(&self) -> Option<Release> {
         let assignment = self.context.assignments.borrow().clone();
         let assigned = assignment.services.get(self.definitions.service.as_ref()?);
-        let release = assigned.and_then(|it| it.current.as_ref().or(it.stage.first()));
+        let release = assigned.and_then(|it| {
+            let present = it.stage.iter().find(|release| self.resolver().staged(release).exists());
+            it.current.as_ref().or(present).or(it.stage.first())
+        });
         release.cloned().or_else(|| Some(self.definitions.front()?.0))
+    }
+
+    /// Whether this host has the files of no release that the service could run.
+    #[must_use]
+    pub fn lacks_release(&self) -> bool {
+        self.data_release().is_some_and(|release| !self.resolver().staged(&release).exists())
     }
 
     /// Calls `action`, unless the service has no persistent folders.
@@ -159,20 +177,31 @@ impl World {
             return Ok(T::default());
         };
         let resolver = self.resolver();
-        if resolver.definition(&release).map_err(io::Error::other)?.persistent.is_empty() {
+        let definition = resolver.definition(&release).map_err(io::Error::other)?;
+        if definition.persistent.is_empty() {
             return Ok(T::default());
-        }
-        let staged = resolver.staged(&release);
-        if !staged.exists() {
-            return Err(io::Error::other(format!("this host has not staged {} yet", release.id)));
         }
 
         let state = &self.context.directories.state;
         super::finish_swaps(state, service)?;
-        let resolved = resolver.resolve(&release, &staged).map_err(io::Error::other)?;
+        let staged = resolver.staged(&release);
+        // The release may be lost, but the fleet still knows its folders.
+        let resolved = if staged.exists() {
+            resolver.resolve(&release, &staged).map_err(io::Error::other)?
+        } else {
+            ResolvedService { definition, ..resolver.host_only(&release) }
+        };
         if let Runtime::Container(image) = &resolved.runtime {
             return image.folders(|folders| action(folders, &resolved));
         }
+        if release.id.is_image() {
+            let root = container_root(state, service, &resolved)?;
+            return action(
+                &Folders { state, service, account: Some(&root), image: None },
+                &resolved,
+            );
+        }
+
         let login = account::resolve(self.programs.user.as_deref(), self.programs.group.as_deref())
             .map_err(|error| io::Error::other(Chain(&error).to_string()))?;
         let account = login.as_ref().map(|login| &login.account);
@@ -183,8 +212,9 @@ impl World {
         self.with_folders(|folders, ResolvedService { release, definition, .. }| {
             let base = folders.image.map(|image| image.config.working_directory.as_path());
             let data = Data::of(folders.state, folders.service).in_image(base);
-            let first_id = folders.image.map(|image| image.first_id);
             let uid = folders.account.map_or(geteuid().as_raw(), |it| it.uid);
+            let first_id =
+                release.id.is_image().then(|| folders.image.map_or(uid, |it| it.first_id));
             let describe = |name: &PathBuf| {
                 let entry = data.locate_for(definition, name);
                 let full_name = base.unwrap_or(Path::new("")).join(name);
@@ -212,4 +242,22 @@ impl World {
             }
         })
     }
+}
+
+/// The root account of an image that this host lacks.
+fn container_root(
+    state: &Path,
+    service: &ServiceName,
+    resolved: &ResolvedService,
+) -> io::Result<Account> {
+    let release = &resolved.release;
+    let has_partner = release.services().any(|it| it.name != *service && it.persistent().is_some());
+    if resolved.definition.container && has_partner {
+        return Err(io::Error::other(format!(
+            "it needs the image to find the shared folders, and lacks {}. If that is lost, first push an image, without --wait",
+            release.id
+        )));
+    }
+    let id = Images::of(state, service).allocate_ids()?;
+    Ok(Account { user: format!("{id}:{id}"), uid: id, gid: id })
 }

@@ -140,6 +140,7 @@ impl Dispatcher {
         if fleet.fleet_level >= model::fleet::since::HEALTH_KEYS {
             settings.extend(crate::status::sites::probe_warning(self.context(), service, release));
         }
+        settings.extend(lost_data_warning(link, &status, service, release));
         let answers: Answers = answers.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;
         let job_changes = v1::Release::from(release.clone())
@@ -152,6 +153,31 @@ impl Dispatcher {
         data.extend(standby);
         Ok((Warnings { data, job_changes, settings }, answers))
     }
+}
+
+/// Says what becomes of a push to a service whose data may be on a lost host.
+fn lost_data_warning(
+    link: &Link,
+    status: &v1::ServiceStatus,
+    name: &ServiceName,
+    release: &Release,
+) -> Option<String> {
+    let host = &status.hosts.first()?.host;
+    let restore = format!("`deployinator data restore {name} --from FILE --host {host}`");
+    if status.hosts.iter().all(|it| it.stands_by) {
+        return Some(format!(
+            "{name} starts only once it has its data. If its data host is gone: {restore}"
+        ));
+    }
+
+    release.service(name)?.persistent()?;
+    let fleet = link.node().state().borrow().clone();
+    let had_loss = !fleet.predecessors.is_empty() || fleet.lost_hosts().next().is_some();
+    let is_unused = status.data_host.is_none()
+        && status.hosts.iter().all(|it| it.current.is_none() && it.parked.is_none());
+    (had_loss && is_unused).then(|| {
+        format!("{name} starts with empty folders, unless you have restored them. If it had data on a lost host: {restore}")
+    })
 }
 
 /// Only this agent asks the cloud, because all hosts share the balancer and its rate limit.

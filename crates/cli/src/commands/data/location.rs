@@ -20,7 +20,7 @@ use crate::{
         },
     },
     failure::Failure,
-    render::{Done, warn},
+    render::{self, Done, warn},
 };
 
 /// How long a host that was just added gets to fetch the release.
@@ -90,12 +90,17 @@ impl Location {
 
     /// The approximate size of an archive, or 0 if measuring takes too long.
     pub(super) async fn size(&self) -> u64 {
-        let listing = self.list(true).await.unwrap_or_default();
+        let listing = self.list(true, false).await.unwrap_or_default();
         listing.folders.iter().map(|folder| folder.bytes).sum()
     }
 
-    async fn list(&self, measure: bool) -> Result<v1::ListDataResponse, Failure> {
-        let request = v1::ListDataRequest { target: Some(self.target.clone()), measure };
+    async fn list(
+        &self,
+        measure: bool,
+        check_start: bool,
+    ) -> Result<v1::ListDataResponse, Failure> {
+        let request =
+            v1::ListDataRequest { target: Some(self.target.clone()), measure, check_start };
         Ok(self.client.list_data(request).await?)
     }
 
@@ -124,11 +129,18 @@ impl Location {
         ))
     }
 
-    /// Fails if the host would refuse a restore, so that nothing is stopped in vain.
-    pub(super) async fn check_restorable(&mut self, context: &mut Context) -> Result<(), Failure> {
+    /// Fails if the host would refuse a restore, so that nothing is stopped in vain. For a move, it
+    /// must also be able to start the services.
+    pub(super) async fn check_restorable(
+        &mut self,
+        context: &mut Context,
+        is_move: bool,
+    ) -> Result<(), Failure> {
         let deadline = Instant::now() + STAGING_TIMEOUT;
         let mut shown = String::new();
-        while let Some(obstacle) = self.obstacle(context).await? {
+        loop {
+            self.listing = self.list(false, is_move).await?;
+            let Some(obstacle) = self.obstacle(context, is_move).await? else { return Ok(()) };
             if !self.stands_by || Instant::now() >= deadline {
                 let text = format!("{} cannot take the data: {obstacle}", self.host);
                 return Err(Failure::rejected(
@@ -141,23 +153,25 @@ impl Location {
                 shown = obstacle;
             }
             sleep(wait::POLL_INTERVAL).await;
-            self.listing = self.list(false).await?;
         }
-        Ok(())
     }
 
-    /// Having a release's files is not enough: the host may lack its runtime.
-    async fn obstacle(&self, context: &Context) -> Result<Option<String>, Failure> {
+    /// Having a release's files is not enough: the host may lack its runtime. A restore can do with
+    /// the release of a waiting push, or without a lost one.
+    async fn obstacle(&self, context: &Context, is_move: bool) -> Result<Option<String>, Failure> {
         let status = context.client.status(None).await?;
-        for name in self.listing.services.iter().chain([&self.target.service]) {
-            if let Some(service) = status.service(name)
-                && let Some(release) = &service.completed
-                && let Some(host) = service.host(self.host.as_str())
-                && host.stands_by
-                && !host.staged.contains(&release.id)
-            {
+        for service in self.service_names().iter().filter_map(|name| status.service(name)) {
+            let Some(host) = service.host(self.host.as_str()) else { continue };
+            let pushed = service.active.iter().flat_map(|it| &it.target).filter(|_| !is_move);
+            let is_staged =
+                service.completed.iter().chain(pushed).any(|it| host.staged.contains(&it.id));
+            let is_lost = !is_move && self.listing.lacks_release && host.stage_trouble.is_some();
+            if host.stands_by && service.completed.is_some() && !is_staged && !is_lost {
                 let why = host.stage_trouble.as_deref().unwrap_or("it is still being fetched");
-                return Ok(Some(format!("the release of {name} is not staged: {why}")));
+                return Ok(Some(format!(
+                    "the release of {} is not staged: {why}",
+                    service.service
+                )));
             }
         }
         Ok(Some(self.listing.obstacle.clone()).filter(|it| !it.is_empty()))
@@ -194,10 +208,18 @@ impl Location {
         done: &Done,
     ) -> Result<u8, Failure> {
         context.printer.done(done);
+        self.wait_for_start(context, args.timeout).await.map(|()| 0)
+    }
+
+    pub(super) async fn wait_for_start(
+        &self,
+        context: &mut Context,
+        timeout: Duration,
+    ) -> Result<(), Failure> {
         let host = &self.host;
         let status = context.client.status(None).await.unwrap_or_default();
         let mut services = Vec::new();
-        for name in &done.services {
+        for name in self.listing.services.iter().filter_map(|it| it.parse::<ServiceName>().ok()) {
             let service = status.service(name.as_str());
             let drain = service.and_then(|it| it.host(host.as_str())?.parked.as_ref());
             if service.is_some_and(|it| it.stopped.is_some()) {
@@ -206,39 +228,57 @@ impl Location {
                 warn(&format!(
                     "{host} stays drained until `deployinator hosts admit {host} --service {name}`"
                 ));
+            } else if self.listing.lacks_release {
+                warn(&format!(
+                    "{host} has no release of {name}, which stays down until you push one: `deployinator push RELEASE --wait`"
+                ));
             } else {
-                services.push(name.clone());
+                services.push(name);
             }
         }
 
         if !services.is_empty() {
             let pending = |status: &_| starting(status, host, &services);
-            wait::until(context, host.as_str(), Some(args.timeout), pending).await?;
+            wait::until(context, host.as_str(), Some(timeout), pending).await?;
             context.printer.reached(Some(host), &services, "in service");
         }
-        Ok(0)
+        Ok(())
     }
 }
 
-fn starting(
+/// Fails as soon as a start has failed.
+pub(super) fn starting(
     status: &StatusResponse,
     host: &HostId,
     services: &[ServiceName],
 ) -> Result<Vec<Pending>, Failure> {
     let mut pending = Vec::new();
     for name in services {
-        match status.service(name.as_str()).and_then(|it| Some((it, it.host(host.as_str())?))) {
-            Some((service, found))
-                if !found.stands_by && found.phase() != Some(HostPhase::Stuck) =>
-            {
-                pending.extend(Goal::In.pending(service, found));
-            }
-            _ => {
-                let text = format!("{name} does not start on {host}");
-                let next = format!("see why: `deployinator status {name}`");
-                return Err(Failure::failed(text, &next));
-            }
+        let failed = |cause: &str| {
+            let text = format!("{name} does not start on {host}{cause}");
+            Failure::failed(text, &format!("see why: `deployinator status {name}`"))
+        };
+        let service = status.service(name.as_str()).ok_or_else(|| failed(""))?;
+        let found =
+            service.host(host.as_str()).filter(|it| !it.stands_by).ok_or_else(|| failed(""))?;
+        let Some(waiting) = Goal::In.pending(service, found) else { continue };
+
+        let has_failed_push = match &service.active {
+            Some(push) => push.is_rollback() || push.phase_kind() == v1::RolloutWord::Halted,
+            None => !service.quarantine.is_empty(),
+        };
+        // The leader's holds can be a moment older than the state.
+        let has_failed = found.last_failure.is_some()
+            && service.holds.iter().any(|it| it.name == "host_failed" && it.host() == found.host);
+        let has_no_release = found.current.is_none()
+            && service.completed.as_ref().is_some_and(|it| !found.staged.contains(&it.id));
+        let is_stranded = has_no_release && has_failed_push && found.change.is_none();
+        if has_failed || is_stranded || found.phase() == Some(HostPhase::Stuck) {
+            return Err(failed(
+                &found.last_failure.as_ref().map(render::failure_with_output).unwrap_or_default(),
+            ));
         }
+        pending.push(waiting);
     }
     Ok(pending)
 }

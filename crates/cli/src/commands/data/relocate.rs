@@ -1,6 +1,8 @@
 //! `data move`: pipes a save into a restore, and then records the new host. Until that one log
 //! entry, the old host starts again after any failure.
 
+use std::collections::BTreeSet;
+
 use api::v1::{SaveDataRequest, ServiceStatus};
 use model::HostId;
 use tokio::sync::{mpsc, oneshot};
@@ -42,7 +44,7 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
         check_can_start(context, service, to)?;
     }
     let mut target = Location::find(context, &service, Some(to)).await?;
-    target.check_restorable(context).await?;
+    target.check_restorable(context, true).await?;
     let from = &source.host;
     if target.listing.services != source.listing.services {
         let text = format!(
@@ -54,6 +56,8 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
             "try again once both hosts have the same release and accounts",
         ));
     }
+    let bytes = source.size().await;
+    check_space(&target, bytes)?;
     host_data::warn_of_unused(name, from.as_str(), &source.listing);
     if service.host(from.as_str()).is_some_and(|it| it.parked.is_some() && !it.is_transferring()) {
         warn(&format!(
@@ -68,13 +72,35 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
         ),
     )?;
 
-    let kept = copy_and_switch(context, args, &source, &target).await?;
+    let kept = copy_and_switch(context, args, &source, &target, bytes).await?;
     let mut done = target.done("data move", format!("moved the data of {services} to {to}"));
     let old = source.listing.folders.iter().map(|folder| &folder.path);
     done = done.line(format!("{from} stands by, and keeps its copy in {}", provision::join(old)));
     done.details.extend(kept);
-    done = done.line(format!("to move back: `deployinator data move {name} --to {from}`"));
-    target.finish(context, common, &done).await
+    let way_back = format!("to move back: `deployinator data move {name} --to {from}`");
+    let started = target.finish(context, common, &done.line(&way_back)).await;
+    started.map_err(|failure| Failure { next: Some(way_back), ..failure })
+}
+
+fn check_space(target: &Location, bytes: u64) -> Result<(), Failure> {
+    // Folders on one disk report the same number.
+    let disks: BTreeSet<u64> = target
+        .listing
+        .folders
+        .iter()
+        .filter_map(|it| it.free_bytes)
+        .map(|free| free / 1_000_000)
+        .collect();
+    let free: u64 = disks.iter().sum();
+    let needed = bytes / 1_000_000;
+    if disks.is_empty() || needed <= free {
+        return Ok(());
+    }
+    let text = format!(
+        "{} cannot take the data: its disk has room for {free} of {needed} MB",
+        target.host
+    );
+    Err(Failure::rejected(text, "free some space there"))
 }
 
 fn check_can_start(context: &Context, service: &ServiceStatus, to: &HostId) -> Result<(), Failure> {
@@ -95,8 +121,9 @@ async fn copy_and_switch(
     args: &MoveData,
     source: &Location,
     target: &Location,
+    bytes: u64,
 ) -> Result<Vec<String>, Failure> {
-    let mut count = transfer::meter("copied", source.size().await);
+    let mut count = transfer::meter("copied", bytes);
     let options = SaveDataRequest { keep_stopped: true, ..SaveDataRequest::default() };
     let mut save = Transfer::save(context, source, options).await?;
     // The restore begins only now, because it would time out during a long drain.

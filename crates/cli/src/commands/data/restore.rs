@@ -1,34 +1,33 @@
 //! `data restore`: sends an archive to a host. If the host with the data has left the fleet, this
 //! one takes its place.
 
-use std::{
-    collections::BTreeSet,
-    fs::File,
-    io::{self, IsTerminal as _, Read as _},
-    os::fd::AsFd as _,
-    path::Path,
-};
+use std::collections::BTreeSet;
 
-use api::{DATA_CHUNK_BYTES, v1::ServiceStatus};
+use api::{
+    Operation,
+    v1::{ResumeRequest, RolloutWord, ServiceStatus},
+};
 use config::Definition;
-use model::{HostId, Release};
+use model::{HostId, Release, fleet::Operator};
 use provision::join;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
     announce,
+    archive::Archive,
     location::{Location, not_a_host},
-    transfer::{self, QUEUED_CHUNKS, Transfer},
+    migrations,
+    transfer::{QUEUED_CHUNKS, Transfer},
 };
-use crate::{args::RestoreData, commands::Context, failure::Failure};
+use crate::{
+    args::RestoreData,
+    commands::{Context, operator_name},
+    failure::Failure,
+    render::warn,
+};
 
 pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8, Failure> {
-    let unreadable = |error: io::Error| {
-        let text = format!("read {}: {error}", args.from.clone().unwrap_or_default().display());
-        Failure::usage(text, "name a tar archive with --from")
-    };
-    let archive = args.from.as_deref().map(open).transpose().map_err(unreadable)?;
-
+    let archive = args.from.as_deref().map(Archive::open).transpose()?;
     let service = super::service(context, &args.common).await?;
     let mut target = Location::find(context, &service, args.host.as_ref()).await?;
     target.check_not_superseded(&service)?;
@@ -36,9 +35,26 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
         check_has_partners(context, &service, &target.host).await?;
     }
     target.check_stoppable()?;
-    target.check_restorable(context).await?;
+    target.check_restorable(context, false).await?;
+
     let subject = format!("{} on {}", target.services(), target.host);
-    let content = if args.empty { "empty folders" } else { "the archive's data" };
+    let label = archive.as_ref().and_then(|it| it.label.as_ref());
+    let content = match label {
+        Some(label) => label.to_string(),
+        None if args.empty => "empty folders".to_owned(),
+        None => "the archive's data, of an unknown release and date".to_owned(),
+    };
+    let gap = migrations::gap(&service, target.host.as_str(), label);
+    gap.iter().for_each(|gap| warn(&gap.warning));
+    if let Some(owner) = archive.as_ref().and_then(Archive::service)
+        && !target.service_names().contains(&owner.to_string())
+        && context.client.status(None).await?.service(owner.as_str()).is_some()
+    {
+        warn(&format!(
+            "this archive is from {owner}, another service of this fleet, and not from {}",
+            service.service
+        ));
+    }
     let effect = match target.stands_by {
         true => format!("this starts {subject} with {content}"),
         false => {
@@ -47,17 +63,9 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
     };
     announce(context, &args.common, &effect)?;
 
-    let (chunks, queued) = mpsc::channel(QUEUED_CHUNKS);
-    let (result, read) = oneshot::channel();
-    // Not a task: the runtime would wait for a blocked read of standard input before it exits.
-    std::thread::spawn(move || result.send(archive.map_or(Ok(()), |file| send(&file, &chunks))));
-    let kept = tokio::select! {
-        biased;
-        Ok(Err(error)) = read => return Err(unreadable(error)),
-        kept = Transfer::restore(context, &target, args.empty, queued) => kept?,
-    };
+    let kept = replace_folders(context, &target, archive).await?;
     if target.stands_by {
-        target.take_over(context, Vec::new()).await?;
+        resume_waiting_push(context, &target).await?;
     }
 
     let mut done = target.done("data restore", format!("restored {subject} with {content}"));
@@ -72,7 +80,65 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
             target.host
         ));
     }
-    target.finish(context, &args.common, &done).await
+    let started = target.finish(context, &args.common, &done).await;
+
+    // A waiting push has migrated the restored data by now.
+    let migrated =
+        |it: &ServiceStatus, id: &String| it.migrated_on(target.host.as_str()).any(|it| it == id);
+    let status = context.client.status(None).await.unwrap_or_default();
+    let has_caught_up = target.stands_by
+        && status.service(&service.service).is_some_and(|after| {
+            after.migrated_on(target.host.as_str()).any(|id| !migrated(&service, id))
+        });
+    if let Some(gap) = gap.filter(|_| !has_caught_up) {
+        let remedy = if target.listing.lacks_release {
+            "push a new release, whose migration then runs"
+        } else {
+            &gap.remedy
+        };
+        warn(&format!("{}; {remedy}", gap.warning));
+    }
+    started
+}
+
+/// Returns a line for each old folder that the host keeps.
+pub(super) async fn replace_folders(
+    context: &Context,
+    target: &Location,
+    archive: Option<Archive>,
+) -> Result<Vec<String>, Failure> {
+    let is_empty = archive.is_none();
+    let (chunks, queued) = mpsc::channel(QUEUED_CHUNKS);
+    let (result, read) = oneshot::channel();
+    // Not a task: the runtime would wait for a blocked read of standard input before it exits.
+    std::thread::spawn(move || result.send(archive.map_or(Ok(()), |it| it.send(&chunks))));
+    let kept = tokio::select! {
+        biased;
+        Ok(Err(failure)) = read => return Err(failure),
+        kept = Transfer::restore(context, target, is_empty, queued) => kept?,
+    };
+    if target.stands_by {
+        target.take_over(context, Vec::new()).await?;
+    }
+    Ok(kept)
+}
+
+/// A push halts at its staging deadline if it has had no host until then.
+async fn resume_waiting_push(context: &Context, target: &Location) -> Result<(), Failure> {
+    for name in target.service_names() {
+        let status = context.client.status(None).await?;
+        let push = status.service(name).and_then(|it| it.active.as_ref());
+        if push.is_some_and(|it| {
+            it.phase_kind() == RolloutWord::Halted && it.parts.is_empty() && it.paused.is_none()
+        }) {
+            let by = Some(Operator::new(operator_name(None), "the data is restored").into());
+            context
+                .client
+                .operate(Operation::Resume(ResumeRequest { service: name.clone(), by }))
+                .await?;
+        }
+    }
+    Ok(())
 }
 
 /// Services that name the same folder must get the same data host.
@@ -94,27 +160,4 @@ async fn check_has_partners(
         }
     }
     Ok(())
-}
-
-fn open(path: &Path) -> io::Result<File> {
-    if path != Path::new("-") {
-        return File::open(path);
-    }
-    if io::stdin().is_terminal() {
-        return Err(io::Error::other("standard input is a terminal"));
-    }
-    Ok(io::stdin().as_fd().try_clone_to_owned()?.into())
-}
-
-fn send(file: &File, chunks: &mpsc::Sender<Vec<u8>>) -> io::Result<()> {
-    let mut count = transfer::meter("sent", file.metadata()?.len());
-    loop {
-        let mut chunk = Vec::with_capacity(DATA_CHUNK_BYTES);
-        file.take(DATA_CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
-        count(&chunk);
-        // If the host has stopped reading, its response says why.
-        if chunk.is_empty() || chunks.blocking_send(chunk).is_err() {
-            return Ok(());
-        }
-    }
 }

@@ -8,7 +8,7 @@ use api::{
         DataTarget, HostStatus, ListDataRequest, ListDataResponse, ServiceStatus, StatusResponse,
     },
 };
-use model::{Release, fleet::since};
+use model::fleet::since;
 use provision::join;
 use tokio::time::timeout;
 
@@ -21,12 +21,6 @@ use crate::{commands::Context, failure::Failure, render::warn};
 /// A host that is being removed is often dead.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether the service's completed release names persistent folders for it.
-pub(crate) fn has_folders(service: &ServiceStatus) -> bool {
-    let Some(Ok(release)) = service.completed.clone().map(Release::try_from) else { return false };
-    service.service.parse().ok().and_then(|name| release.service(&name)?.persistent()).is_some()
-}
-
 /// Returns a connection to the host, and its folders.
 pub(crate) async fn list(
     context: &Context,
@@ -36,7 +30,7 @@ pub(crate) async fn list(
     let name = service.service.parse().map_err(|error| lookup::invalid_id(&error))?;
     let client = Hosts::new(&context.client, &name).await?.client(host).await?;
     let target = Some(DataTarget { service: name.to_string(), host: host.to_owned() });
-    let listing = client.list_data(ListDataRequest { target, measure: false }).await;
+    let listing = client.list_data(ListDataRequest { target, ..Default::default() }).await;
     Ok((client, listing.map_err(run_hosts::failure)?))
 }
 
@@ -127,7 +121,7 @@ fn warning(
             "{host} has an earlier copy of the data of {name}: {paths}. If a backup has replaced it, not a move, it may have writes that no other host has"
         ));
     }
-    if listing.folders.is_empty() && has_folders(service) {
+    if listing.folders.is_empty() && service.has_folders() {
         paths.push_str("its persistent folders");
     }
 

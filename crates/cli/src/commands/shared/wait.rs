@@ -32,6 +32,13 @@ pub(crate) struct Pending {
     pub(crate) why: String,
 }
 
+impl Pending {
+    fn without_countdown(&self) -> String {
+        let words = self.why.split([' ', '(']).filter(|word| !word.starts_with(char::is_numeric));
+        format!("{} {} {}", self.host, self.service, words.collect::<String>())
+    }
+}
+
 impl Goal {
     /// Returns `None` if the host has reached the goal.
     pub(crate) fn pending(self, service: &ServiceStatus, host: &HostStatus) -> Option<Pending> {
@@ -186,10 +193,10 @@ async fn poll(
                 if current.is_empty() {
                     return Ok(());
                 }
-                for Pending { host, service, why } in current.difference(&printed) {
-                    context.printer.pending(host, service, why);
+                for it in current.iter().filter(|it| !printed.contains(&it.without_countdown())) {
+                    context.printer.pending(&it.host, &it.service, &it.why);
                 }
-                printed = current;
+                printed = current.iter().map(Pending::without_countdown).collect();
             }
         }
         sleep(POLL_INTERVAL).await;

@@ -30,6 +30,18 @@ use crate::{
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
+    /// Why this standby host could not start the service's last completed release.
+    pub async fn start_obstacle(&self) -> Option<String> {
+        let assignment = self.context.assignments.borrow().clone();
+        let release =
+            assignment.summaries.get(self.definitions.service.as_ref()?)?.completed.last()?;
+        if let Err(fault) = self.check_secrets(release) {
+            return Some(Chain(&fault).to_string());
+        }
+        let result = self.run_prestart_checks(vec![release.clone()], true).await;
+        result.host.or(result.releases.into_iter().next().map(|(_, why)| why))
+    }
+
     /// Finds the problems that are certain to make a start fail.
     pub(super) async fn run_prestart_checks(
         &self,

@@ -108,7 +108,8 @@ pub(super) async fn finish(
     });
     lines.push("these were lost with the old host. Bring them back in this order:".to_owned());
     lines.push(
-        "  persistent folders, and any database that ran there: from your own copies".to_owned(),
+        "  your applications' runtimes, and any database that was no service: from your own copies"
+            .to_owned(),
     );
     if !args.restores_record {
         lines.push("  your own host settings: `deployinator hosts configure FILE`".to_owned());
@@ -179,9 +180,25 @@ fn service_steps(
         .map(|it| format!(" ({}, or a newer one)", it.id))
         .unwrap_or_default();
     let push = format!("the release of {name}{last}: `deployinator push FOLDER --service {name}`");
+    let host = service.hosts.first().map_or("HOST", |it| &it.host);
+    let restore = format!("`deployinator data restore {name} --from FILE --host {host}`");
+    if service.completed.is_none() {
+        return [steps, vec![
+            import,
+            format!("if {name} has persistent folders, keep it from starting empty: `deployinator hosts drain {host} --service {name}`"),
+            push,
+            format!("after such a drain, its data: {restore}, then `deployinator hosts admit {host} --service {name}`"),
+        ]].concat();
+    }
+
     // If the fleet knows of secrets, the push comes first and waits for their import. Importing
     // first would try to restart the lost release.
-    steps.extend(if names.is_empty() { [import, push] } else { [push, import] });
+    if service.has_folders() && service.data_host.is_none() {
+        steps.push(format!("the data of {name}, or it starts empty: {restore}"));
+    }
+    steps.push(push);
+    steps.extend((!names.is_empty()).then_some(import));
+    steps.extend(service.data_host.as_ref().map(|_| format!("the data of {name}: {restore}")));
     steps
 }
 

@@ -27,7 +27,13 @@ pub(super) async fn list(
     dispatcher: &Dispatcher,
     request: Request<v1::ListDataRequest>,
 ) -> Result<Response<v1::ListDataResponse>, Status> {
-    let handler = async |it: Incoming<_>| blocking(|| describe(dispatcher, &it.message));
+    let handler = async |it: Incoming<v1::ListDataRequest>| {
+        let mut listing = blocking(|| describe(dispatcher, &it.message))?;
+        if it.message.check_start && listing.obstacle.is_empty() {
+            listing.obstacle = start_obstacle(dispatcher, &listing.services).await?;
+        }
+        Ok(listing)
+    };
     dispatcher
         .handle_for(Call::ListData, request, |it| Some(&it.target.as_ref()?.service), handler)
         .await
@@ -113,6 +119,18 @@ fn open<M>(
     ))
 }
 
+async fn start_obstacle(dispatcher: &Dispatcher, services: &[String]) -> Result<String, Status> {
+    for name in services {
+        let running = runs::allowed_service(dispatcher, &runs::parse_service(name)?)?;
+        if running.stands_by()
+            && let Some(why) = running.world.start_obstacle().await
+        {
+            return Ok(format!("{name} would not start: {why}"));
+        }
+    }
+    Ok(String::new())
+}
+
 fn describe(
     dispatcher: &Dispatcher,
     request: &v1::ListDataRequest,
@@ -121,21 +139,29 @@ fn describe(
     let folders = match find(&dispatcher.membership()?.runners, &service) {
         Ok(folders) => folders,
         Err(error) => {
-            return Ok(v1::ListDataResponse { obstacle: error.to_string(), ..Default::default() });
+            return Ok(v1::ListDataResponse {
+                obstacle: error.to_string(),
+                refuses_save: true,
+                ..Default::default()
+            });
         }
     };
 
-    let obstacle =
-        folders.iter().find_map(|it| match runs::allowed_service(dispatcher, &it.service) {
-            Ok(_) => it.check_replaceable().err().map(|error| error.to_string()),
-            Err(refusal) => Some(refusal.message().to_owned()),
-        });
+    let refusal =
+        folders.iter().find_map(|it| runs::allowed_service(dispatcher, &it.service).err());
+    let obstacle = match &refusal {
+        Some(refusal) => Some(refusal.message().to_owned()),
+        None => folders.iter().find_map(|it| Some(it.check_replaceable().err()?.to_string())),
+    };
+    let lacks_release =
+        runs::allowed_service(dispatcher, &service).is_ok_and(|it| it.world.lacks_release());
     let to_wire = |folder: &Folder| v1::DataFolder {
         service: folder.service.to_string(),
         name: folder.name.display().to_string(),
         path: folder.path.display().to_string(),
         has_data: folder.exists() && host::data::has_more_than_placeholders(&folder.path),
         bytes: if request.measure { measure(folder).unwrap_or(0) } else { 0 },
+        free_bytes: folder.free_bytes(),
     };
 
     let mut unused = BTreeSet::new();
@@ -152,6 +178,8 @@ fn describe(
         folders: distinct(&folders).into_iter().map(to_wire).collect(),
         services: services_of(&folders).iter().map(ToString::to_string).collect(),
         obstacle: obstacle.unwrap_or_default(),
+        lacks_release,
+        refuses_save: refusal.is_some(),
     })
 }
 
