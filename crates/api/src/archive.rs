@@ -81,8 +81,7 @@ impl ServiceStatus {
     /// Whether the completed release names persistent folders for the service.
     #[must_use]
     pub fn has_folders(&self) -> bool {
-        let Some(Ok(release)) = self.completed.clone().map(Release::try_from) else { return false };
-        self.service.parse().ok().and_then(|name| release.service(&name)?.persistent()).is_some()
+        self.completed.as_ref().is_some_and(|it| it.has_folders(&self.service))
     }
 
     /// The releases whose migrations have succeeded for this host.
@@ -92,5 +91,13 @@ impl ServiceStatus {
                 && it.state.as_ref().is_some_and(|it| it.word() == MigrationWord::Succeeded)
         });
         succeeded.map(|it| &it.release)
+    }
+}
+
+impl crate::v1::Release {
+    #[must_use]
+    pub fn has_folders(&self, service: &str) -> bool {
+        let Ok(release) = Release::try_from(self.clone()) else { return false };
+        service.parse().ok().and_then(|name| release.service(&name)?.persistent()).is_some()
     }
 }

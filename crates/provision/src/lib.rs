@@ -10,6 +10,7 @@
 //! out.
 
 mod apply;
+pub mod backup;
 mod change;
 mod check;
 mod commands;

@@ -53,6 +53,17 @@ pub struct Record {
     /// A run of `recover` has not passed its final checks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_recovering: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Restore>,
+}
+
+/// An unfinished recovery from a backup folder.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Restore {
+    /// The backup's date.
+    pub taken_at: String,
+    /// The services that have their data. A repeated run leaves it alone.
+    pub restored: Vec<model::ServiceName>,
 }
 
 /// An unfinished `setup --rebuild`.
@@ -81,6 +92,7 @@ impl Record {
             pending_ca: None,
             rebuild: None,
             is_recovering: false,
+            restore: None,
         }
     }
 }

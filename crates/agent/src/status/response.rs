@@ -342,7 +342,9 @@ fn host_status(
         parked: host_service.parked.clone().map(Into::into),
         staged: host_service.staged.iter().map(ToString::to_string).collect(),
         stage_trouble: target
-            .or(service.last_completed().filter(|_| host_service.stands_by))
+            .or(service
+                .last_completed()
+                .filter(|_| host_service.stands_by || host_service.current.is_none()))
             .and_then(|target| host_service.staging_errors.get(&target.id))
             .cloned(),
         silent_ms: view.and_then(|view| view.silent.get(host)).copied().map(millis),

@@ -13,7 +13,7 @@ pub(crate) enum Cluster {
     Show,
     /// Form a new cluster without waiting for lost hosts.
     Bootstrap(Bootstrap),
-    /// Back up the cluster's state and its list of voters.
+    /// Back up the cluster's state, or with --folder the whole fleet.
     Backup(Backup),
     /// Rebuild a cluster that lost its majority, from a surviving voter or a backup.
     Recover(Recover),
@@ -36,6 +36,16 @@ pub(crate) struct Backup {
     /// File to write, atomically. Default, or `-`: standard output.
     #[arg(long, value_name = "FILE")]
     pub(crate) to: Option<PathBuf>,
+    /// Write a dated folder in here, which also has the settings, releases and data. Needs a fleet
+    /// from `setup`.
+    #[arg(long, value_name = "DIR", conflicts_with = "to")]
+    pub(crate) folder: Option<PathBuf>,
+    /// Add the values of the secrets to the folder.
+    #[arg(long, requires = "folder", conflicts_with = "to")]
+    pub(crate) secrets: bool,
+    /// Do not stop the services. The copy of a database may then be unusable.
+    #[arg(long, requires = "folder", conflicts_with = "to")]
+    pub(crate) live: bool,
 }
 
 #[derive(Debug, Args)]

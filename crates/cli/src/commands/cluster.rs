@@ -20,6 +20,9 @@ pub(super) async fn run(context: &mut Context, args: Cluster) -> Result<u8, Fail
     match args {
         Cluster::Show => show(context).await,
         Cluster::Bootstrap(args) => bootstrap(context, args).await,
+        Cluster::Backup(ref args) if let Some(parent) = &args.folder => {
+            Box::pin(super::data::backup::run(context, parent, args)).await
+        }
         Cluster::Backup(args) => recovery::backup(context, args).await,
         Cluster::Recover(args) => recovery::recover(context, args).await,
         Cluster::Choose(args) => choose(context, args).await,

@@ -2,8 +2,10 @@
 //! starts the services, so an interrupted command has nothing to undo.
 
 mod archive;
+pub(super) mod backup;
 mod location;
 mod migrations;
+pub(super) mod recovery;
 mod relocate;
 mod restore;
 mod save;
@@ -40,11 +42,11 @@ async fn service(context: &Context, args: &DataArgs) -> Result<ServiceStatus, Fa
 }
 
 /// Prints the command's effect, and asks unless `--yes` is set.
-fn announce(context: &mut Context, args: &DataArgs, effect: &str) -> Result<(), Failure> {
-    if !args.yes && !confirm::can_prompt() {
+fn announce(context: &mut Context, yes: bool, effect: &str) -> Result<(), Failure> {
+    if !yes && !confirm::can_prompt() {
         return Err(Failure::usage(effect, "add --yes to confirm"));
     }
-    if args.yes {
+    if yes {
         context.printer.notice(effect);
         return Ok(());
     }

@@ -63,6 +63,25 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
     result.map_err(admission::explain_unknown_key)
 }
 
+/// Gives a service's hosts a downloaded release again, without a rollout.
+pub(super) async fn upload_again(
+    context: &Context,
+    service: &ServiceName,
+    id: &model::ReleaseId,
+    parcel: std::fs::File,
+) -> Result<(), Failure> {
+    let local = Local::packed(id.clone(), parcel).into();
+    upload::deliver_required(
+        &context.client,
+        std::slice::from_ref(service),
+        local,
+        "a recovery",
+        false,
+    )
+    .await
+    .map(drop)
+}
+
 /// Where the release comes from.
 enum Origin {
     /// The command's argument. `opened` is its release, if that had to be read to choose the
@@ -153,7 +172,7 @@ async fn deliver_and_push(
                 services,
                 local.into(),
                 "a promotion",
-                &args,
+                args.dry_run,
             )
             .await?;
             let mut provenance =

@@ -3,15 +3,16 @@
 use provision::{incomplete, join, recover, unchanged};
 
 use super::{
-    Context, ca, operator,
-    shared::{confirm::Override, session},
+    Context, ca, data, operator,
+    shared::{confirm::Override, connection, session},
 };
 use crate::{args::RecoverFleet, failure::Failure, render::Done};
 
 const NEXT: &str = "check the services: `deployinator status`";
 
 pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8, Failure> {
-    let RecoverFleet { options, mut by } = args;
+    let RecoverFleet { mut options, mut by } = args;
+    open_folder(context, &mut options).map_err(unchanged)?;
     let mut session = session::without_credentials(context, &options.ssh)?;
     let is_named = context.options.fleet.is_some();
     let plan = recover::prepare(&mut session, &options, is_named).await.map_err(unchanged)?;
@@ -63,12 +64,34 @@ pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8,
         signal_hook::consts::SIGINT,
         std::sync::Arc::new(true.into()),
     );
-    let applied = recover::apply(&mut session, &plan, &options, &operator(by)).await;
+    let by = operator(by);
+    let applied = Box::pin(recover::apply(&mut session, &plan, &options, &by)).await;
     let mut details = applied.map_err(incomplete)?;
-    details.extend(plan.notes);
+    if let Some(backup) = &options.folder {
+        let restored = data::recovery::run(context, &mut session, backup, &by, options.timeout);
+        details.splice(..0, Box::pin(restored).await.map_err(incomplete)?);
+        details.extend(recover::open_decisions(&session).await?);
+        details.extend(options.replace_ca.then(|| {
+            format!("back up {}, which has the CA. With a new one, other people and CI need new certificates: `deployinator people add --help`", session.local.folder.display())
+        }));
+    } else {
+        details.extend(plan.notes);
+    }
     if let Some(new_ca) = &plan.new_ca {
         details.extend(ca::locked_out(new_ca));
         details.push(format!("back up {}, and keep it secret", session.local.folder.display()));
     }
     context.finish(&Done { details, ..Done::plain("recover") }.next(NEXT))
+}
+
+/// Checks the backup, if it is a folder. On a new machine, it also names the fleet.
+fn open_folder(context: &mut Context, options: &mut recover::Options) -> Result<(), Failure> {
+    let Some(path) = options.from.as_mut().filter(|it| it.is_dir()) else { return Ok(()) };
+    let backup = data::recovery::open(path)?;
+    path.push(provision::backup::STATE_FILE);
+    if context.options.fleet.is_none() && connection::saved_fleets()?.default_name()?.is_none() {
+        context.options.fleet = Some(backup.index.fleet.to_string());
+    }
+    options.folder = Some(backup.into());
+    Ok(())
 }

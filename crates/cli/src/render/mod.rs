@@ -134,6 +134,8 @@ pub(crate) struct Printer {
     closed: bool,
     /// Whether events name their service, as in the watch of a joint push.
     names_services: bool,
+    /// Omits progress, and prints only notices and results.
+    pub(crate) is_quiet: bool,
     /// The gate holds that a watch has printed and that still apply, by service and text.
     announced: Vec<(String, String)>,
     deploy: deploy::DeployProgress,
@@ -159,6 +161,7 @@ impl Printer {
             columns: logs::Columns::default(),
             closed: false,
             names_services: false,
+            is_quiet: false,
             announced: Vec::new(),
             deploy: deploy::DeployProgress::new(),
         }
@@ -166,6 +169,12 @@ impl Printer {
 
     pub(crate) fn with_details(self, details: bool) -> Self {
         Self { details, ..self }
+    }
+
+    /// A second printer with the same options.
+    pub(crate) fn another(&self) -> Self {
+        let output = if self.json { Output::Json } else { Output::Text };
+        Self { paint: self.paint, is_quiet: self.is_quiet, ..Self::new(output, Color::Never) }
     }
 
     /// Prints a progress line. On a terminal, continuation lines are indented by `indent`.
@@ -310,6 +319,9 @@ impl Printer {
 
     /// Prints the reason why a host has not reached the awaited state.
     pub(crate) fn pending(&mut self, host: &str, service: &str, why: &str) {
+        if self.is_quiet {
+            return;
+        }
         let host = Some(host).filter(|host| !host.is_empty());
         let json = || json!({ "item": "waits", "host": host, "service": service, "text": why });
         let subject = host.map_or(service.to_owned(), |host| format!("{host} {service}"));
@@ -318,6 +330,9 @@ impl Printer {
 
     /// Reports that a host, or a whole service if `host` is `None`, has reached the awaited state.
     pub(crate) fn reached(&mut self, host: Option<&HostId>, services: &[ServiceName], state: &str) {
+        if self.is_quiet {
+            return;
+        }
         let json =
             || json!({ "item": "reached", "host": host, "services": services, "state": state });
         let subject = host
@@ -350,14 +365,14 @@ impl Printer {
 
     /// Prints a progress message. JSON output omits it.
     pub(crate) fn progress(&mut self, text: &str) {
-        if !self.json {
+        if !self.json && !self.is_quiet {
             self.wrapped_line(text, 4);
         }
     }
 
     /// Like [`Self::progress`], but with JSON output the message goes to stderr.
     pub(crate) fn notice(&mut self, text: &str) {
-        if self.json { warn(text) } else { self.progress(text) }
+        if self.json { warn(text) } else { self.wrapped_line(text, 4) }
     }
 
     /// Reports that all hosts already run the pushed release.

@@ -1,6 +1,7 @@
 //! `recover`: inspects all hosts after a loss, makes one plan, and runs the steps of the other
 //! commands. The plan follows from the hosts' state, so a repeated run resumes.
 
+mod from_folder;
 mod majority;
 mod plan;
 mod planner;
@@ -12,6 +13,7 @@ mod tests;
 
 use std::{
     path::PathBuf,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -26,6 +28,7 @@ pub use self::{
 use super::replace_ca;
 use crate::{
     Session,
+    backup::Folder,
     options::{Destination, ReplaceCa, SshArgs},
 };
 
@@ -51,9 +54,12 @@ pub struct Options {
     /// Host for the sites that have lost all their front hosts. Default: the only remaining host.
     #[arg(long, value_name = "NAME")]
     pub front: Option<HostId>,
-    /// If all hosts are lost, restore this file from `cluster backup`.
-    #[arg(long, value_name = "FILE")]
+    /// If all hosts are lost, restore this folder or file from `cluster backup`.
+    #[arg(long, value_name = "BACKUP")]
     pub from: Option<PathBuf>,
+    /// Set if the backup is a folder. `from` is then its file with the cluster's state.
+    #[arg(skip)]
+    pub folder: Option<Arc<Folder>>,
     /// The programs for a new host, as for `setup`.
     #[arg(long, value_name = "FOLDER")]
     pub programs: Option<PathBuf>,
@@ -90,15 +96,24 @@ pub async fn prepare(
         survey = survey::run(session, args).await?;
     }
 
+    if let Some(backup) = &args.folder
+        && from_folder::rebuilt_host(&survey, args, backup)?.is_some()
+    {
+        return Ok(Plan { steps: [from_folder::step(backup)].into(), ..Plan::default() });
+    }
+
     let mut plan = Plan::new(&survey, args)?;
     if let Some(Step::Rebuild { .. }) = plan.steps.first() {
         plan.notes.extend(crate::session::limits::describe(&session.local.folder, &survey.record)?);
     }
-    if plan.steps.contains(&Step::ReplaceCa) {
+    if let Some(backup) = &args.folder {
+        from_folder::extend(session, &survey, args, backup, &mut plan)?;
+    } else if plan.steps.contains(&Step::ReplaceCa) {
         let hosts = plan.survivors.iter().map(|it| it.host.ssh.clone()).collect();
         let options = ReplaceCa { hosts, without: args.lost.clone(), ..ReplaceCa::default() };
         plan.new_ca = Some(replace_ca::prepare(session, &options, is_named)?);
-    } else if args.replace_ca {
+    }
+    if args.replace_ca && !plan.steps.contains(&Step::ReplaceCa) && survey.local.restore.is_none() {
         session.warn("this machine's CA works, so it is kept. If its key may have leaked: `deployinator ca replace`");
     }
     Ok(plan)
@@ -107,6 +122,12 @@ pub async fn prepare(
 /// Lists what only a person can decide.
 pub async fn open_decisions(session: &Session) -> Result<Vec<String>, Failure> {
     let mut lines = session.missing_bans().await?;
+    if let Some(restore) = &session.local.record.restore {
+        lines.push(format!(
+            "the recovery from the backup of {} is unfinished: repeat its command",
+            restore.taken_at
+        ));
+    }
     for service in session.client.status(None).await?.services {
         let name = &service.service;
         if service.hosts.is_empty() {

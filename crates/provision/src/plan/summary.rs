@@ -180,8 +180,8 @@ pub(crate) fn ready(
     }
     if let [only] = hosts[..] {
         summary = summary.line(format!(
-            "only {only} has the fleet's state. Keep copies of your secrets, and take a backup after each push: \
-             `deployinator cluster backup --to fleet.backup`"
+            "only {only} has the fleet's state. Take a backup every day: \
+             `deployinator cluster backup --folder ~/backups --secrets`"
         ));
     }
     for name in &services {

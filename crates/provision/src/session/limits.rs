@@ -244,7 +244,7 @@ fn last_policy(
 /// The roles, bans and gates that a rebuild restores, for its plan.
 pub(crate) fn describe(folder: &Path, record: &FleetRecord) -> Result<Vec<String>, Failure> {
     let saved = fs::metadata(folder.join(SPARE_FILE)).and_then(|it| it.modified());
-    let saved = age(saved.map_or(0, milliseconds));
+    let saved = saved.map_or("with the backup".to_owned(), |it| age(milliseconds(it)));
     let files = record.hosts.first().map(|host| record.files_of(&host.name).shared());
     let roles = files.unwrap_or_default().keys().into_iter().filter_map(|(key, role)| {
         let name = key.strip_prefix("people.")?.strip_suffix(".role")?;

@@ -25,6 +25,10 @@ pub enum Request<'a> {
     SetLogAside(String),
     /// Reports the path if it is a regular file.
     FindFile(&'a str),
+    /// Reports a file's `content`, if it exists.
+    Read(String),
+    /// Reports the `free` KiB for a state directory that may not exist, and whether it has `data`.
+    InspectDisk(String),
     /// Replaces a file atomically.
     Write {
         path: String,
@@ -194,6 +198,8 @@ impl<'a> Request<'a> {
             Self::InspectState(folder) => line("inspect-state", folder),
             Self::ResetDamagedLog(folder) => line("reset-damaged-log", folder),
             Self::SetLogAside(folder) => line("set-log-aside", folder),
+            Self::Read(path) => line("read", path),
+            Self::InspectDisk(path) => line("inspect-disk", path),
             Self::FindFile(path) => line("find-file", path),
             Self::Write { path, .. } => line("write", path),
             Self::MakeFolder(path, mode) => line("make-folder", &format!("{mode:o} {path}")),

@@ -16,7 +16,7 @@ use crate::{
     args::MoveData,
     commands::{Context, shared::host_data},
     failure::Failure,
-    render::{Printer, warn},
+    render::warn,
 };
 
 pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Failure> {
@@ -66,7 +66,7 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
     }
     announce(
         context,
-        common,
+        common.yes,
         &format!(
             "this stops {services} until the data is copied from {from} to {to}; an interrupted copy leaves it running on {from}"
         ),
@@ -154,7 +154,7 @@ async fn copy_and_switch(
     let switch = async {
         let kept = Transfer::restore(context, target, false, queued).await?;
         let stopped = stopped.await.unwrap_or_default();
-        let mut printer = Printer::new(context.options.output, context.options.color);
+        let mut printer = context.printer.another();
         printer.pending(args.to.as_str(), &service.service, "taking over");
         target.take_over(context, stopped).await?;
         Ok(kept)

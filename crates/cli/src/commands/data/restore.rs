@@ -61,7 +61,7 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
             format!("this stops {subject}, for a restart with {content}; the old data is kept")
         }
     };
-    announce(context, &args.common, &effect)?;
+    announce(context, args.common.yes, &effect)?;
 
     let kept = replace_folders(context, &target, archive).await?;
     if target.stands_by {

@@ -44,7 +44,7 @@ pub(super) async fn run(context: &mut Context, args: &SaveData) -> Result<u8, Fa
         source.check_stoppable()?;
         announce(
             context,
-            &args.common,
+            args.common.yes,
             &format!("this stops {subject} until the data is saved, or you interrupt the command"),
         )?;
     } else if source.stands_by {

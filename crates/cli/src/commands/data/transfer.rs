@@ -52,7 +52,7 @@ impl<'a> Transfer<'a> {
     }
 
     fn new(context: &Context, location: &'a Location, stream: DataStream) -> Self {
-        let printer = Printer::new(context.options.output, context.options.color);
+        let printer = context.printer.another();
         Self { stream, location, printer, result: v1::DataDone::default() }
     }
 

@@ -74,6 +74,21 @@ pub(crate) async fn for_export(context: &Context, args: &SshArgs) -> Result<Sess
     start_with(Terminal(None), options, args, local)?.with_cluster().await
 }
 
+/// Opens a fleet without its lock, because a backup must not block a colleague's command.
+pub(crate) async fn for_backup(context: &Context) -> Result<Session, Failure> {
+    let options = &context.options;
+    check_options(options)?;
+    let hint = "otherwise use --to, and `deployinator data save SERVICE --to FILE`";
+    let local = LocalState::open_existing(
+        connection::saved_fleets()?,
+        options.fleet.as_deref(),
+        true,
+        hint,
+    )?;
+    let terminal = Terminal(Some(context.printer.another().into()));
+    start_with(terminal, options, &SshArgs::default(), local)?.with_cluster().await
+}
+
 fn start(options: &GlobalOptions, args: &SshArgs, local: LocalState) -> Result<Session, Failure> {
     let printer = Printer::new(options.output, options.color);
     start_with(Terminal(Some(printer.into())), options, args, local)

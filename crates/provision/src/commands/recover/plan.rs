@@ -20,6 +20,7 @@ use crate::{commands::replace_ca, join};
 pub enum Step {
     Rebuild { host: HostId, record_date: String },
     ReplaceCa,
+    Restore { taken_at: String, has_secrets: bool },
     RenewOwn,
     Detach(HostId),
     Certify(HostId),
@@ -44,6 +45,8 @@ impl fmt::Display for Step {
         f.write_str(&match self {
             Self::Rebuild { host, record_date } => format!("build the fleet again on {host}, with its services, roles and sites as of {record_date}; install Caddy and runc if needed"),
             Self::ReplaceCa => "replace the CA, and make you an admin; everyone else needs a new certificate".into(),
+            Self::Restore { taken_at, has_secrets: true } => format!("restore the releases, secrets and data of {taken_at}, and start the services"),
+            Self::Restore { taken_at, has_secrets: false } => format!("restore the releases and data of {taken_at}, and start the services; the backup has no secrets"),
             Self::RenewOwn => "renew your certificate; for other people's, run `deployinator ca renew` afterwards".into(),
             Self::Detach(host) => format!("stop the agent of {host}; its services keep running"),
             Self::Certify(host) => format!("give {host} a new key and certificate"),

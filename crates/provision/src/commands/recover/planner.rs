@@ -13,7 +13,7 @@ use super::{
 };
 use crate::join;
 
-const CA_HINT: &str = "if you have a copy of the fleet's current folder: `deployinator fleets add NAME --from FOLDER`. \
+pub(super) const CA_HINT: &str = "if you have a copy of the fleet's current folder: `deployinator fleets add NAME --from FOLDER`. \
      Otherwise add `--replace-ca`; everyone else then needs a new certificate";
 
 struct Planner<'a> {

@@ -31,6 +31,19 @@ fn own_hosts<'a>(survey: &'a Survey, args: &Options) -> Vec<&'a Surveyed> {
 
 pub(super) fn plan(survey: &Survey, args: &Options) -> Result<Plan, Failure> {
     let mut old = survey.recorded_names();
+    if old.is_empty()
+        && let Some(path) = &args.from
+    {
+        let text = format!(
+            "this machine does not know fleet {}, and {} is no backup folder",
+            survey.fleet,
+            path.display()
+        );
+        return refuse(
+            text,
+            "name a dated folder from `deployinator cluster backup --folder DIR`, or select your fleet with `--fleet NAME`",
+        );
+    }
     if old.is_empty() {
         let text = format!("this machine knows no host of fleet {}", survey.fleet);
         return refuse(

@@ -42,6 +42,23 @@ pub async fn apply(
         https: Https { install: plan.installs_caddy, ..Https::default() },
         ..Setup::default()
     };
+    if let Some(backup) = &args.folder {
+        if let Some(Step::Rebuild { .. }) = plan.steps.first() {
+            super::from_folder::adopt(session, backup, plan.steps.contains(&Step::ReplaceCa))?;
+            session.connect().await?;
+            // The summary would list what the folder brings back.
+            Box::pin(rebuild(session, setup, args, operator)).await?;
+        }
+        if backup.has_secrets() {
+            crate::backup::secrets::restore(
+                session,
+                &session.inspect(&args.hosts[0], None)?,
+                backup,
+            )?;
+        }
+        return lost_hosts::keep_out(session, &args.lost, args.timeout, operator).await;
+    }
+
     session.local.record.is_recovering |=
         plan.survivors.is_empty() || plan.steps.contains(&Step::ApplyRecord);
     if plan.survivors.is_empty() {

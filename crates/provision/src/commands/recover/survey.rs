@@ -231,6 +231,15 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
         is_own_expired: certificates::stored(&credentials).is_some_and(|pem| has_expired(&pem)),
     };
 
+    let mut own = spare(session)?;
+    if let Some(backup) = &args.folder {
+        super::from_folder::check_origin(&survey, backup)?;
+        if own.as_ref().is_none_or(|it| it.serial < backup.record.serial) {
+            own = Some(backup.record.clone());
+            survey.spare_date = Some(backup.index.taken_at.clone());
+        }
+    }
+
     for known in &local.record.hosts {
         survey.add(session, &known.name, &known.ssh)?;
     }
@@ -240,7 +249,7 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
         let hosts = survey.hosts.iter().map(|it| &it.host).filter(|it| !it.is_new());
         let trusted =
             hosts.filter(|it| survey.ca.is_none() || !it.is_foreign(survey.ca.as_deref()));
-        survey.record = FleetRecord::choose(spare(session)?, &trusted.collect::<Vec<_>>());
+        survey.record = FleetRecord::choose(own.clone(), &trusted.collect::<Vec<_>>());
         for known in survey.record.hosts.clone() {
             survey.add(session, &known.name, &known.ssh)?;
         }

@@ -75,6 +75,14 @@ inspect_state() {
     report bans "$(deployinator --agent "$1/agent.sock" ban list --output json)"
 }
 
+# inspect_disk STATE_DIR
+inspect_disk() {
+    folder=$1/data
+    [ -z "$(find -L "$folder" -type f -print -quit 2> /dev/null)" ] || report data
+    while [ ! -d "$folder" ]; do folder=$(dirname "$folder"); done
+    report free "$(($(stat -f -c '%a * %S / 1024' "$folder")))"
+}
+
 # set_log_aside STATE_DIR: in the order of `reset-cluster`, so that the agent refuses to start after an interruption.
 set_log_aside() {
     aside=$(mktemp -d "$1/old-cluster-$(date +%s)-XXX")
@@ -241,6 +249,8 @@ while read -r request argument; do
         inspect-state) inspect_state "$argument" 2> /dev/null ;;
         reset-damaged-log) if deployinatord reset-cluster --state-dir "$argument" 2> /dev/null; then report reset; fi ;;
         set-log-aside) set_log_aside "$argument" ;;
+        read) [ ! -f "$argument" ] || report content "$(hex < "$argument")" ;;
+        inspect-disk) inspect_disk "$argument" ;;
         find-file) [ ! -f "$argument" ] || report found "$argument" ;;
         make-folder) [ -d "${argument#* }" ] || install -d -m "${argument%% *}" "${argument#* }" ;;
         remove) rm -f "$argument" ;;

@@ -127,18 +127,19 @@ pub(super) async fn deliver(
     }
     if local.id.is_image() {
         image::warn_of_lost_manifest(client, services, &local).await?;
-        return deliver_required(client, services, local, "a container image", args).await;
+        return deliver_required(client, services, local, "a container image", args.dry_run).await;
     }
 
     let mut uploads = Vec::new();
     for service in services {
-        let mut upload = Upload::new(client, service, source.name.clone(), local.clone(), args);
+        let mut upload =
+            Upload::new(client, service, source.name.clone(), local.clone(), args.dry_run);
         if service.is_system() {
             for (path, name) in local.members()? {
                 let member = Local::from_store_path(&path, args.nix_key.as_deref()).await?;
                 upload
                     .members
-                    .push((name, Upload::new(client, service, path, member.into(), args)));
+                    .push((name, Upload::new(client, service, path, member.into(), args.dry_run)));
             }
         }
         uploads.push(upload);
@@ -186,12 +187,12 @@ pub(super) async fn deliver_required(
     services: &[ServiceName],
     local: Arc<Local>,
     description: &str,
-    args: &Push,
+    is_dry_run: bool,
 ) -> Result<Delivery, Failure> {
     let source = local.id.upload_source();
     let upload = |service| Upload {
         force: true,
-        ..Upload::new(client, service, source.clone(), local.clone(), args)
+        ..Upload::new(client, service, source.clone(), local.clone(), is_dry_run)
     };
     match run_all(services.iter().map(upload).collect(), &local).await? {
         Delivery::NotUploaded { why, .. } => {
@@ -293,7 +294,7 @@ impl Upload {
         service: &ServiceName,
         source: String,
         local: Arc<Local>,
-        args: &Push,
+        is_dry_run: bool,
     ) -> Self {
         let client = client.clone();
         let service = service.clone();
@@ -306,7 +307,7 @@ impl Upload {
             force: false,
             also: Vec::new(),
             is_shared: false,
-            is_dry_run: args.dry_run,
+            is_dry_run,
             summary: String::new(),
         }
     }

@@ -1,0 +1,273 @@
+//! Restores the releases and data of a backup folder on the host of a rebuilt fleet.
+//!
+//! The host is drained until all data is back, so that no service or job sees empty folders.
+
+use std::{fs::File, path::Path, slice, time::Duration};
+
+use api::{
+    Exit, Operation,
+    v1::{HostRequest, ServiceStatus, StatusResponse},
+};
+use model::{HostId, ServiceName, fleet::Operator};
+use provision::{
+    Session,
+    backup::{self, DataArchive, Folder},
+    collect_all, join,
+    local::failed,
+};
+
+use super::{
+    archive::Archive,
+    location::{self, Location},
+    restore, transfer,
+};
+use crate::{
+    commands::{
+        Context, hosts, push,
+        shared::wait::{self, Pending},
+    },
+    failure::Failure,
+    render::warn,
+};
+
+/// The least time for a release to be staged, and for a service to start.
+const TIMEOUT: Duration = Duration::from_secs(600);
+/// An agent looks for the secrets, and for a lost release, at least this often.
+const RETRY_TIME: Duration = Duration::from_secs(45);
+
+pub(crate) fn open(path: &Path) -> Result<Folder, Failure> {
+    Folder::open(path, transfer::meter("checked", 0))
+}
+
+struct Recovery<'a> {
+    context: &'a mut Context,
+    session: &'a mut Session,
+    backup: &'a Folder,
+    host: HostId,
+    by: Operator,
+    timeout: Duration,
+}
+
+/// Returns the lines of the summary.
+pub(crate) async fn run(
+    context: &mut Context,
+    session: &mut Session,
+    backup: &Folder,
+    by: &Operator,
+    timeout: Duration,
+) -> Result<Vec<String>, Failure> {
+    context.client = session.client.clone();
+    let host = session.local.record.hosts[0].name.clone();
+    let by = Operator::new(by.name.as_str(), "recover --from has not finished");
+    let mut recovery =
+        Recovery { context, session, backup, host, by, timeout: timeout.max(TIMEOUT) };
+
+    let services = recovery.services().await?;
+    for name in &services {
+        recovery.drain_and_upload(name).await?;
+    }
+    for archive in &backup.index.archives {
+        recovery.restore(archive, &services).await?;
+    }
+    recovery.start_all(&services).await?;
+
+    let mut lines = vec![format!(
+        "fleet {} is recovered on {}, as of {}",
+        recovery.session.local.fleet, recovery.host, backup.index.taken_at
+    )];
+    for name in &services {
+        let service = recovery.status(name).await?;
+        lines.push(match service.domains.first() {
+            _ if service.stopped.is_some() => {
+                format!("{name} stays stopped until `deployinator start {name}`")
+            }
+            Some(domain) => format!("{name} serves https://{domain}"),
+            None => format!("{name} runs"),
+        });
+    }
+    session.local.record.restore = None;
+    session.local.save()?;
+    Ok(lines)
+}
+
+impl Recovery<'_> {
+    /// The deployed services, in the order of their start: a database has data, and no site.
+    async fn services(&self) -> Result<Vec<ServiceName>, Failure> {
+        let mut all = self.context.client.status(None).await?.services;
+        all.retain(|it| it.completed.is_some() && it.host(self.host.as_str()).is_some());
+        all.sort_by_key(|it| (!it.has_folders(), !it.domains.is_empty()));
+        Ok(all.iter().filter_map(|it| it.service.parse().ok()).collect())
+    }
+
+    async fn status(&self, name: &ServiceName) -> Result<ServiceStatus, Failure> {
+        Ok(self.context.service_statuses(slice::from_ref(name)).await?.pop().unwrap_or_default())
+    }
+
+    async fn drain_and_upload(&mut self, name: &ServiceName) -> Result<(), Failure> {
+        let host = self.status(name).await?.host(self.host.as_str()).cloned().unwrap_or_default();
+        if host.current.is_none() && host.change.is_none() {
+            hosts::drain(self.context, slice::from_ref(name), &self.by, &self.host).await?;
+        }
+
+        for release in
+            self.backup.state.services.get(name).iter().flat_map(|it| it.wanted_releases())
+        {
+            let file = backup::release_file(&release.id);
+            if self.backup.index.files.contains_key(&file)
+                && !host.staged.contains(&release.id.to_string())
+            {
+                self.session.progress(&format!("uploading the release {} of {name}", release.id));
+                let path = self.backup.path.join(file);
+                let parcel = File::open(&path).map_err(failed("read", &path))?;
+                push::upload_again(self.context, name, &release.id, parcel).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore(
+        &mut self,
+        archive: &DataArchive,
+        services: &[ServiceName],
+    ) -> Result<(), Failure> {
+        let path = self.backup.path.join(&archive.file);
+        let first = |name| self.backup.index.archives.iter().find(|it| it.services.contains(name));
+        let mut names = archive.services.iter();
+        let name = names.clone().find(|it| services.contains(it));
+        let Some(name) = name.filter(|_| names.all(|it| first(it) == Some(archive))) else {
+            warn(&format!(
+                "{} is not restored: its service was removed, or gets the folders of another host",
+                path.display()
+            ));
+            return Ok(());
+        };
+        if self.restored().contains(name) {
+            return Ok(());
+        }
+
+        self.wait_for_release(name).await?;
+        let service = self.status(name).await?;
+        let mut target = Location::find(self.context, &service, Some(&self.host)).await?;
+        // Only a restore makes this host the data host, so that data is an operator's choice.
+        let is_chosen = service.data_host.is_some() && !target.stands_by;
+        let has_run = service
+            .host(self.host.as_str())
+            .is_some_and(|it| it.current.is_some() || it.parked.is_none());
+        if is_chosen {
+            warn(&format!("{name} keeps the data that was already restored"));
+        } else if !has_run {
+            self.session.progress(&format!("restoring the data of {}", target.services()));
+            target.check_restorable(self.context, false).await?;
+            let kept = restore::replace_folders(self.context, &target, Some(Archive::open(&path)?))
+                .await?;
+            kept.iter().for_each(|line| self.session.progress(line));
+        }
+
+        self.restored().push(name.clone());
+        self.session.local.save()?;
+        if has_run && !is_chosen {
+            let next = format!(
+                "unless you want to keep those, replace them: `deployinator data restore {name} --from {}`",
+                path.display()
+            );
+            return Err(Failure::failed(
+                format!("{name} already runs, with folders that are not from the backup"),
+                &next,
+            ));
+        }
+        Ok(())
+    }
+
+    fn restored(&mut self) -> &mut Vec<ServiceName> {
+        &mut self.session.local.record.restore.get_or_insert_default().restored
+    }
+
+    async fn wait_for_release(&mut self, name: &ServiceName) -> Result<(), Failure> {
+        let began = std::time::Instant::now();
+        let pending = |status: &StatusResponse| {
+            let service = status.service(name.as_str()).cloned().unwrap_or_default();
+            let host = service.host(self.host.as_str()).cloned().unwrap_or_default();
+            if service.completed.is_some_and(|it| host.staged.contains(&it.id)) {
+                return Ok(Vec::new());
+            }
+            if let Some(why) = host
+                .stage_trouble
+                .filter(|_| host.staging.is_none() && began.elapsed() > RETRY_TIME)
+            {
+                let text = format!("{} cannot run the release of {name}: {why}", host.host);
+                return Err(Failure::failed(text, "install what it needs there"));
+            }
+            Ok(vec![Pending {
+                host: host.host,
+                service: name.to_string(),
+                why: "staging the release".into(),
+            }])
+        };
+        wait::until(self.context, name.as_str(), Some(self.timeout), pending).await
+    }
+
+    /// A service may need a later one, so those that fail are tried again while others succeed.
+    async fn start_all(&mut self, services: &[ServiceName]) -> Result<(), Failure> {
+        let mut due = services.to_vec();
+        loop {
+            let mut failures = Vec::new();
+            let mut may_retry = false;
+            for name in std::mem::take(&mut due) {
+                match self.start(&name).await {
+                    Ok(()) => may_retry = !failures.is_empty(),
+                    Err(failure) if failure.exit == Exit::Interrupted => return Err(failure),
+                    Err(failure) => {
+                        due.push(name);
+                        failures.push(failure);
+                    }
+                }
+            }
+            if !may_retry {
+                return collect_all(failures.into_iter().map(Err::<(), _>)).map(drop).map_err(
+                    |failure| Failure {
+                        text: format!(
+                            "the data is restored, but these do not run: {}\n  {}",
+                            join(&due),
+                            failure.text
+                        ),
+                        ..failure
+                    },
+                );
+            }
+        }
+    }
+
+    async fn start(&mut self, name: &ServiceName) -> Result<(), Failure> {
+        let by = Some(Operator::new(self.by.name.as_str(), "recover").into());
+        let request = HostRequest { service: name.to_string(), by, host: self.host.to_string() };
+        self.context.client.operate(Operation::AdmitHost(request)).await?;
+        let service = self.status(name).await?;
+        if service.stopped.is_some() {
+            return Ok(());
+        }
+
+        let secrets =
+            self.context.client.secrets(Some(name)).await?.services.pop().unwrap_or_default();
+        if !self.backup.has_secrets()
+            && !secrets.secrets.is_empty()
+            && secrets.hosts.iter().all(|it| !it.complete)
+        {
+            let text = format!(
+                "the backup lacks the secrets of {name}: {}",
+                join(secrets.secrets.iter().map(|it| &it.name))
+            );
+            return Err(Failure::failed(
+                text,
+                &format!("set them: `deployinator secrets import FILE --service {name} --wait`"),
+            ));
+        }
+        if service.active.is_some_and(|it| it.downtime.is_some_and(|downtime| downtime.stopped)) {
+            let text = format!("{name} was down for an unfinished push when it was saved");
+            return Err(Failure::failed(text, &format!("follow `deployinator status {name}`")));
+        }
+
+        self.wait_for_release(name).await?;
+        let pending = |status: &_| location::starting(status, &self.host, slice::from_ref(name));
+        wait::until(self.context, name.as_str(), Some(self.timeout), pending).await
+    }
+}
