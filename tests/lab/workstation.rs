@@ -214,7 +214,7 @@ impl Workstation {
     /// their exit code.
     pub(crate) async fn run_script(&self, commands: &str, code: i32) -> Result<String> {
         let project = self.home.join("shop");
-        let mut shell = Command::new("sh");
+        let mut shell = Command::new(if commands.contains("pipefail") { "bash" } else { "sh" });
         shell.args(["-ec", &format!("exec 2>&1\n{WRAPPER}{commands}")]);
         shell.current_dir(if project.exists() { &project } else { &self.home });
         shell.env_clear().env("HOME", &self.home).env("USER", "ann").env("CLI", self.cli_program());

@@ -1,5 +1,6 @@
 //! `setup --domain`, with a real Caddy under systemd, and certificates by ACME.
 
+mod backup;
 mod data;
 mod features;
 mod fleet_file;

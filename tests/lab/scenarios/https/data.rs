@@ -60,7 +60,7 @@ async fn data_guide_restores_and_moves_to_a_bigger_server() -> Result<()> {
 }
 
 /// All code blocks of a section, for the lab's SSH aliases.
-fn blocks<const N: usize>(heading: &str) -> Result<[String; N]> {
+pub(super) fn blocks<const N: usize>(heading: &str) -> Result<[String; N]> {
     let Ok(blocks) = <[&str; N]>::try_from(code_blocks(PAGE, heading)) else {
         bail!("expected {N} code blocks under {heading:?}");
     };

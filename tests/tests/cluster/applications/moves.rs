@@ -2,6 +2,7 @@
 
 mod old_copies;
 mod old_disks;
+mod restores;
 mod writer;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Stdio};

@@ -63,7 +63,7 @@ schema show web
 schema set --backup 41 --service web --reason "restored"
 stop web --reason "database maintenance" --wait
 start web --wait
-data save web --to web.tar
+data save web --to ~/web.tar
 data restore web --from web.tar
 data move web --to h2
 hosts list
@@ -95,7 +95,7 @@ system resume
 system abort
 system approve r12
 cluster show
-cluster backup --to fleet.backup
+cluster backup --folder ~/backups --secrets
 recover --dry-run
 recover --lost h1
 recover root@h1

@@ -1,0 +1,132 @@
+//! Runs docs/guide/backup.md: a host and the admin's machine are both lost.
+
+use std::fs;
+
+use anyhow::Result;
+use tests::{code_blocks, poll_until};
+
+use super::SITE;
+use crate::{
+    https::{ACME, DOMAIN, Internet, point_dns_to},
+    system::assert_contains,
+    workstation::{Workstation, run_scenario},
+};
+
+const PAGE: &str = include_str!("../../../../docs/guide/backup.md");
+const RESTIC: &str = "export RESTIC_REPOSITORY=~/repository RESTIC_PASSWORD=test\n";
+const APPLICATIONS: &str = r#"
+mkdir orders idle cache
+cp orders.py orders
+echo one > orders/table
+cat > orders/deployinator.toml <<'END'
+version = 1
+name = "orders"
+migrate = ["python3", "orders.py", "migrate"]
+[service.web]
+command = ["python3", "orders.py"]
+persistent = ["storage"]
+data = "exclusive"
+[job.report]
+command = ["test", "-s", "storage/db"]
+schedule = "0 3 * * *"
+END
+printf 'version = 1\nname = "idle"\n[service.idle]\ncommand = ["sleep", "9999"]' > idle/deployinator.toml
+cp /usr/bin/busybox cache
+cat > cache/Containerfile <<'END'
+FROM scratch
+COPY busybox /busybox
+USER 1000
+VOLUME /data
+CMD ["/busybox", "sleep", "9999"]
+END
+build() { buildah --root ~/images --runroot ~/images-run --storage-driver vfs "$@"; }
+build bud --quiet --isolation chroot -t cache cache
+build push --quiet cache docker-archive:cache.tar
+deployinator setup h1 --service cache --service idle
+for name in web db cache idle; do deployinator policy set soak=100ms --service $name --yes; done
+deployinator push ./orders --wait
+deployinator push ./idle --wait
+deployinator stop idle --reason test --yes --wait
+deployinator push cache.tar --service cache --wait
+deployinator run cache -- /busybox touch /data/entry
+deployinator ban add --person eve --reason test --yes
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_backup_brings_everything_back() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
+        let internet = Internet::start(user, 0).await?;
+        user.setup(&format!("h1 --service web --port 8080 --domain {DOMAIN} {ACME} --install"), 0)
+            .await?;
+        fs::write(user.home.join("orders.py"), include_str!("orders.py"))?;
+        let [postgres, _] = super::data::blocks("Run PostgreSQL on one of the hosts")?;
+        user.run_script(&(postgres + APPLICATIONS), 0).await?;
+        let post = format!("curl -fsS --noproxy '*' -d order {SITE}\n");
+        user.run_script(&post.repeat(3), 0).await?;
+        back_up_during_a_push(user).await?;
+
+        user.hosts[0].power_off();
+        point_dns_to(user, &[1])?;
+        user.cli("cluster backup --folder failed --yes", 69).await?;
+        fs::remove_dir_all(user.home.join(".config"))?;
+        let recipe = code_blocks(PAGE, "Come back").concat().replace("root@", "");
+        let (fetch, recover) = recipe.trim().split_once("deployinator ").unwrap();
+        user.run_script(&format!("{RESTIC}{fetch}"), 0).await?;
+        check_refusals(user, recover).await?;
+
+        // Without its runtime, the database cannot start.
+        user.shell(1, "mount --bind /usr/bin/false /usr/bin/pg_config")?;
+        assert_contains(&user.cli_over_ssh(recover, 1).await?, &["these do not run: db, web"])?;
+        user.shell(1, "umount /usr/bin/pg_config")?;
+        user.cli("run cache -- /busybox mv /data/entry /data/newer", 0).await?;
+        assert_contains(&user.cli_over_ssh(recover, 0).await?, &["idle stays stopped"])?;
+
+        assert_eq!(internet.get(SITE)?, "two [0, 0] [3, 3] 200");
+        for command in
+            ["run cache -- /busybox rm /data/newer", "run web --job report", "status --check"]
+        {
+            user.cli(command, 0).await?;
+        }
+        assert_contains(&user.cli("ban list", 0).await?, &["eve"])?;
+        user.cli_over_ssh(recover, 5).await.map(drop)
+    })
+    .await
+}
+
+/// The push migrates `db` after that was saved.
+async fn back_up_during_a_push(user: &Workstation) -> Result<()> {
+    assert_contains(&user.cli("cluster backup --folder unasked", 64).await?, &["--live"])?;
+    let script =
+        format!("{RESTIC}restic init\n{}", code_blocks(PAGE, "Every night, with restic").concat());
+    let push = async {
+        let is_saving = async || {
+            user.cli("events --service web", 0)
+                .await
+                .ok()
+                .filter(|it| it.contains("save requested"))
+        };
+        poll_until("web is being saved", is_saving).await?;
+        user.run_script("echo two > orders/table; deployinator push ./orders --wait", 0).await
+    };
+    tokio::try_join!(user.run_script(&script, 0), push).map(drop)
+}
+
+async fn check_refusals(user: &Workstation, recover: &str) -> Result<()> {
+    let refuse = async |command: &str, cause| {
+        assert_contains(&user.cli_over_ssh(command, 5).await?, &[cause])
+    };
+    user.run_script("cp -a restored cut; truncate -s -512 cut/data-db@h1.tar", 0).await?;
+    refuse(&recover.replace("restored", "cut --dry-run"), "truncated").await?;
+    refuse(&recover.replace(" --replace-ca", ""), "--replace-ca").await?;
+    refuse(&recover.replace(" --lost h1", ""), "--lost h1").await?;
+
+    let other = "~/.config/deployinator/setup/other/ca";
+    user.run_script(&format!("deployinator ca new prod --ca {other}"), 0).await?;
+    refuse(&format!("{recover} --fleet other"), "another CA").await?;
+
+    user.shell(1, "mount -t tmpfs -o size=100m none /var/lib/deployinator")?;
+    refuse(recover, "too small").await?;
+    user.shell(1, "mkdir /var/lib/deployinator/data; touch /var/lib/deployinator/data/newer")?;
+    refuse(recover, "may be newer").await?;
+    user.shell(1, "umount /var/lib/deployinator; test ! -e /usr/local/bin/deployinatord").map(drop)
+}

@@ -1,0 +1,127 @@
+//! Restores that meet newer code, and moves that cannot work.
+
+use super::*;
+use crate::observability::notifications::receiver::Receiver;
+
+const EXCLUSIVE: &str = "command = ['sleep', '1000']\ndata = 'exclusive'";
+
+async fn expect(fixture: &TestFleet, command: &str, code: i32) -> Result<String> {
+    let output = timeout(2 * WAIT_TIMEOUT, cli(fixture, command).output())
+        .await
+        .context(command.to_owned())??;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    ensure!(output.status.code() == Some(code), "{command}: {}: {text}", output.status);
+    Ok(text)
+}
+
+/// Writes the release `two`, whose migration appends to the file `order`.
+fn write_migration(fixture: &TestFleet) -> Result<()> {
+    let manifest = format!(
+        "version = 1\nmigrate = ['sh', '-c', 'printf +two >> storage/order']\n[service.web]\npersistent = ['storage']\n{EXCLUSIVE}"
+    );
+    fs::create_dir(fixture.dir().join("two"))?;
+    Ok(fs::write(fixture.dir().join("two/deployinator.toml"), manifest)?)
+}
+
+async fn saved_fleet(config: &str) -> Result<TestFleet> {
+    let fixture = start(TestFleet::headless(1, config)?, EXCLUSIVE).await?;
+    fs::write(stored(&fixture, 0, "order"), "paid")?;
+    expect(&fixture, "data save web --to night.tar --yes", 0).await?;
+    write_migration(&fixture)?;
+    Ok(fixture)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn printed_commands_repeat_a_missing_migration() -> Result<()> {
+    let receiver = Receiver::spawn(|_, _| Some(200))?;
+    let fixture = saved_fleet(&receiver.webhook_config("ops")).await?;
+    expect(&fixture, "push ./two --wait", 0).await?;
+    expect(&fixture, "data save web --to two/noon.tar --yes", 0).await?;
+    assert!(expect(&fixture, "push ./two --dry-run", 0).await?.contains("noon.tar"));
+    let output = expect(&fixture, "data restore web --from two/noon.tar --yes", 0).await?;
+    assert!(
+        output.contains("the data of web from 20") && !output.contains("migration"),
+        "{output}"
+    );
+
+    for (source, expected) in [("--from night.tar", "paid+two"), ("--empty", "+two")] {
+        let output = expect(&fixture, &format!("data restore web {source} --yes"), 0).await?;
+        let (_, advice) = output.split_once("repeat it").context(output.clone())?;
+        for command in advice.split('`').filter_map(|it| it.strip_prefix("deployinator ")) {
+            expect(&fixture, &format!("{command} --yes"), 0).await?;
+        }
+        assert_eq!(fs::read_to_string(stored(&fixture, 0, "order"))?, expected);
+    }
+    receiver.wait_for_message("with empty folders").await?;
+
+    expect(&fixture, "data restore web --from two/deployinator.toml --yes", 5).await?;
+    assert!(expect(&fixture, "events", 0).await?.contains("failed: the archive"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn push_and_restore_work_in_either_order() -> Result<()> {
+    const RESTORE: &str = "data restore web --from ../night.tar --host h1 --yes";
+    let mut old = saved_fleet("").await?;
+    expect(&old, "cluster backup --to fleet.backup", 0).await?;
+    old.fleet.kill(0)?;
+    old.fleet.kill(1)?;
+    fs::remove_dir_all(old.dir().join("one"))?;
+
+    for steps in [
+        &[(RESTORE, 0), ("push ./two --wait", 0)][..],
+        &[("push ./two", 0), (RESTORE, 0)],
+        &[
+            ("policy set deadlines.stage=5s --service web --yes", 0),
+            ("push ./two --wait", 3),
+            (RESTORE, 0),
+        ],
+    ] {
+        let mut new = TestFleet::headless(1, "")?;
+        AgentCommand::new(new.agent_program(), &new.fleet.agents[0].config)
+            .replace("probe = { kind = \"http\", path = \"/healthz\" }", "")?;
+        new.fleet.start_all()?;
+        new.fleet.wait_until_formed().await?;
+        write_migration(&new)?;
+        let run = async |command: &str, code| {
+            expect(&new, &command.replace("..", &old.dir().to_string_lossy()), code).await
+        };
+        run("cluster recover --from ../fleet.backup --lost h1 --reason lost --yes", 0).await?;
+        new.wait_at(0, "h1 stands by", |it: &StatusResponse| {
+            tests::host(it, "h1").is_some_and(|it| it.stands_by)
+        })
+        .await?;
+
+        for (command, code) in steps {
+            run(command, *code).await?;
+        }
+        assert_eq!(fs::read_to_string(stored(&new, 0, "order"))?, "paid+two", "{steps:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn failed_move_shows_the_output_and_the_way_back() -> Result<()> {
+    let keys = "command = ['sh', '-c', 'test $DEPLOYINATOR_HOST = h1 && exec sleep 1000; echo no runtime; exit 3']\n\
+                probe = { kind = 'command', command = ['sh', '-c', 'test $DEPLOYINATOR_HOST = h1'] }\ndata = 'exclusive'";
+    let fixture = start(TestFleet::headless(1, "")?, keys).await?;
+    let output = expect(&fixture, "data move web --to h2 --yes", 1).await?;
+    let (_, advice) = output.split_once("no runtime").context(output.clone())?;
+    follow_advice(&fixture, advice).await?;
+    expect(&fixture, "status --check", 0).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn move_without_a_grant_stops_nothing() -> Result<()> {
+    let fixture = saved_fleet("").await?;
+    fs::write(fixture.dir().join("values"), "TOKEN=made-up-value")?;
+    expect(&fixture, "secrets import values --service web --wait", 0).await?;
+    expect(&fixture, "secrets revoke h2 --service web --yes", 0).await?;
+    assert!(expect(&fixture, "data move web --to h2 --yes", 5).await?.contains("secrets grant h2"));
+    assert!(!expect(&fixture, "events", 0).await?.contains("move requested"));
+    Ok(())
+}
