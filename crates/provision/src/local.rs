@@ -64,6 +64,12 @@ pub struct Restore {
     pub taken_at: String,
     /// The services that have their data. A repeated run leaves it alone.
     pub restored: Vec<model::ServiceName>,
+    /// The new host.
+    pub host: Option<Destination>,
+}
+
+impl Restore {
+    pub const DRAIN_REASON: &str = "recover --from has not finished";
 }
 
 /// An unfinished `setup --rebuild`.

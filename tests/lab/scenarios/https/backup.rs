@@ -32,11 +32,12 @@ schedule = "0 3 * * *"
 END
 printf 'version = 1\nname = "idle"\n[service.idle]\ncommand = ["sleep", "9999"]' > idle/deployinator.toml
 cp /usr/bin/busybox cache
+printf 'version = 1\nname = "cache"\n[service.cache]\npersistent = ["/data"]' > cache/deployinator.toml
 cat > cache/Containerfile <<'END'
 FROM scratch
 COPY busybox /busybox
 USER 1000
-VOLUME /data
+COPY deployinator.toml /
 CMD ["/busybox", "sleep", "9999"]
 END
 build() { buildah --root ~/images --runroot ~/images-run --storage-driver vfs "$@"; }

@@ -8,12 +8,15 @@ use api::{
     Exit, Operation,
     v1::{HostRequest, ServiceStatus, StatusResponse},
 };
-use model::{HostId, ServiceName, fleet::Operator};
+use model::{
+    HostId, ServiceName,
+    fleet::{EventKind, Operator},
+};
 use provision::{
     Session,
     backup::{self, DataArchive, Folder},
     collect_all, join,
-    local::failed,
+    local::{Restore, failed},
 };
 
 use super::{
@@ -58,18 +61,29 @@ pub(crate) async fn run(
 ) -> Result<Vec<String>, Failure> {
     context.client = session.client.clone();
     let host = session.local.record.hosts[0].name.clone();
-    let by = Operator::new(by.name.as_str(), "recover --from has not finished");
+    let by = Operator::new(by.name.as_str(), Restore::DRAIN_REASON);
     let mut recovery =
         Recovery { context, session, backup, host, by, timeout: timeout.max(TIMEOUT) };
 
     let services = recovery.services().await?;
+    let mut blocked = Vec::new();
+    let mut failures = Vec::new();
     for name in &services {
-        recovery.drain_and_upload(name).await?;
+        recovery.drain(name).await?;
+    }
+    // One service's failure must not keep the others down.
+    for name in &services {
+        failures.extend(recovery.upload(name).await.err());
     }
     for archive in &backup.index.archives {
-        recovery.restore(archive, &services).await?;
+        if let Err(failure) = recovery.restore(archive, &services).await {
+            blocked.extend(&archive.services);
+            failures.push(failure);
+        }
     }
-    recovery.start_all(&services).await?;
+    let ready: Vec<_> = services.iter().filter(|it| !blocked.contains(it)).cloned().collect();
+    failures.extend(recovery.start_all(&ready).await.err());
+    collect_all(failures.into_iter().map(Err::<(), _>))?;
 
     let mut lines = vec![format!(
         "fleet {} is recovered on {}, as of {}",
@@ -81,6 +95,7 @@ pub(crate) async fn run(
             _ if service.stopped.is_some() => {
                 format!("{name} stays stopped until `deployinator start {name}`")
             }
+            _ if service.completed.is_none() => format!("{name} has no release yet"),
             Some(domain) => format!("{name} serves https://{domain}"),
             None => format!("{name} runs"),
         });
@@ -91,10 +106,10 @@ pub(crate) async fn run(
 }
 
 impl Recovery<'_> {
-    /// The deployed services, in the order of their start: a database has data, and no site.
+    /// The host's services, in the order of their start: a database has data, and no site.
     async fn services(&self) -> Result<Vec<ServiceName>, Failure> {
         let mut all = self.context.client.status(None).await?.services;
-        all.retain(|it| it.completed.is_some() && it.host(self.host.as_str()).is_some());
+        all.retain(|it| it.host(self.host.as_str()).is_some());
         all.sort_by_key(|it| (!it.has_folders(), !it.domains.is_empty()));
         Ok(all.iter().filter_map(|it| it.service.parse().ok()).collect())
     }
@@ -103,12 +118,16 @@ impl Recovery<'_> {
         Ok(self.context.service_statuses(slice::from_ref(name)).await?.pop().unwrap_or_default())
     }
 
-    async fn drain_and_upload(&mut self, name: &ServiceName) -> Result<(), Failure> {
+    async fn drain(&mut self, name: &ServiceName) -> Result<(), Failure> {
         let host = self.status(name).await?.host(self.host.as_str()).cloned().unwrap_or_default();
         if host.current.is_none() && host.change.is_none() {
             hosts::drain(self.context, slice::from_ref(name), &self.by, &self.host).await?;
         }
+        Ok(())
+    }
 
+    async fn upload(&mut self, name: &ServiceName) -> Result<(), Failure> {
+        let host = self.status(name).await?.host(self.host.as_str()).cloned().unwrap_or_default();
         for release in
             self.backup.state.services.get(name).iter().flat_map(|it| it.wanted_releases())
         {
@@ -145,37 +164,41 @@ impl Recovery<'_> {
             return Ok(());
         }
 
-        self.wait_for_release(name).await?;
         let service = self.status(name).await?;
-        let mut target = Location::find(self.context, &service, Some(&self.host)).await?;
-        // Only a restore makes this host the data host, so that data is an operator's choice.
-        let is_chosen = service.data_host.is_some() && !target.stands_by;
-        let has_run = service
-            .host(self.host.as_str())
-            .is_some_and(|it| it.current.is_some() || it.parked.is_none());
-        if is_chosen {
+        let host = service.host(self.host.as_str()).cloned().unwrap_or_default();
+        // Only a restore makes this host the data host.
+        if !host.stands_by && (service.data_host.is_some() || self.was_restored(archive).await?) {
             warn(&format!("{name} keeps the data that was already restored"));
-        } else if !has_run {
-            self.session.progress(&format!("restoring the data of {}", target.services()));
-            target.check_restorable(self.context, false).await?;
-            let kept = restore::replace_folders(self.context, &target, Some(Archive::open(&path)?))
-                .await?;
-            kept.iter().for_each(|line| self.session.progress(line));
+            return Ok(());
         }
-
-        self.restored().push(name.clone());
-        self.session.local.save()?;
-        if has_run && !is_chosen {
+        if host.current.is_some() || host.parked.is_none() {
+            let text = format!("{name} already runs, with folders that are not from the backup");
             let next = format!(
-                "unless you want to keep those, replace them: `deployinator data restore {name} --from {}`",
+                "replace them: `deployinator data restore {name} --from {}`",
                 path.display()
             );
-            return Err(Failure::failed(
-                format!("{name} already runs, with folders that are not from the backup"),
-                &next,
-            ));
+            return Err(Failure::failed(text, &next));
         }
-        Ok(())
+
+        self.wait_for_release(name).await?;
+        let mut target = Location::find(self.context, &service, Some(&self.host)).await?;
+        self.session.progress(&format!("restoring the data of {}", target.services()));
+        target.check_restorable(self.context, false).await?;
+        let kept =
+            restore::replace_folders(self.context, &target, Some(Archive::open(&path)?)).await?;
+        kept.iter().for_each(|line| self.session.progress(line));
+        self.restored().push(name.clone());
+        self.session.local.save()
+    }
+
+    /// Whether an operator, or an interrupted run, has restored these folders since the rebuild.
+    async fn was_restored(&self, archive: &DataArchive) -> Result<bool, Failure> {
+        let state = backup::state_of(&self.context.client.backup().await?.1)?;
+        Ok(state.events.iter().any(|event| {
+            matches!(&event.kind, EventKind::DataRestore { restore } if restore.error.is_none())
+                && event.revision > self.backup.state.revision
+                && event.service.as_ref().is_some_and(|it| archive.services.contains(it))
+        }))
     }
 
     fn restored(&mut self) -> &mut Vec<ServiceName> {
@@ -187,7 +210,8 @@ impl Recovery<'_> {
         let pending = |status: &StatusResponse| {
             let service = status.service(name.as_str()).cloned().unwrap_or_default();
             let host = service.host(self.host.as_str()).cloned().unwrap_or_default();
-            if service.completed.is_some_and(|it| host.staged.contains(&it.id)) {
+            let pushed = service.active.and_then(|it| it.target);
+            if service.completed.iter().chain(&pushed).any(|it| host.staged.contains(&it.id)) {
                 return Ok(Vec::new());
             }
             if let Some(why) = host
@@ -195,7 +219,10 @@ impl Recovery<'_> {
                 .filter(|_| host.staging.is_none() && began.elapsed() > RETRY_TIME)
             {
                 let text = format!("{} cannot run the release of {name}: {why}", host.host);
-                return Err(Failure::failed(text, "install what it needs there"));
+                return Err(Failure::failed(
+                    text,
+                    "install what it needs there; if its files are lost, push a release, without --wait",
+                ));
             }
             Ok(vec![Pending {
                 host: host.host,
@@ -225,11 +252,7 @@ impl Recovery<'_> {
             if !may_retry {
                 return collect_all(failures.into_iter().map(Err::<(), _>)).map(drop).map_err(
                     |failure| Failure {
-                        text: format!(
-                            "the data is restored, but these do not run: {}\n  {}",
-                            join(&due),
-                            failure.text
-                        ),
+                        text: format!("these do not run: {}\n  {}", join(&due), failure.text),
                         ..failure
                     },
                 );
@@ -242,7 +265,7 @@ impl Recovery<'_> {
         let request = HostRequest { service: name.to_string(), by, host: self.host.to_string() };
         self.context.client.operate(Operation::AdmitHost(request)).await?;
         let service = self.status(name).await?;
-        if service.stopped.is_some() {
+        if service.stopped.is_some() || (service.completed.is_none() && service.active.is_none()) {
             return Ok(());
         }
 
@@ -261,8 +284,12 @@ impl Recovery<'_> {
                 &format!("set them: `deployinator secrets import FILE --service {name} --wait`"),
             ));
         }
-        if service.active.is_some_and(|it| it.downtime.is_some_and(|downtime| downtime.stopped)) {
-            let text = format!("{name} was down for an unfinished push when it was saved");
+        let is_first = service.completed.is_none();
+        if service.active.is_some_and(|it| {
+            (is_first || it.downtime.is_some_and(|it| it.stopped))
+                && it.id <= self.backup.state.revision.0
+        }) {
+            let text = format!("{name} waits for a push that was unfinished when it was saved");
             return Err(Failure::failed(text, &format!("follow `deployinator status {name}`")));
         }
 

@@ -15,6 +15,7 @@ use crate::{
     backup::Folder,
     import::store::{SPARE_FILE, spare},
     local::{Restore, failed},
+    options::Destination,
     record::files,
 };
 
@@ -50,7 +51,11 @@ pub(super) fn rebuilt_host<'a>(
             && !it.host.has_lost_state()
             && survey.local.hosts.iter().any(|known| known.ssh == it.host.ssh)
     });
-    let Some((host, restore)) = host.zip(survey.local.restore.as_ref()) else { return Ok(None) };
+    let Some((host, restore)) =
+        host.zip(survey.local.restore.as_ref().filter(|it| it.host.as_ref() == args.hosts.first()))
+    else {
+        return Ok(None);
+    };
     if restore.taken_at != backup.index.taken_at {
         let cause = format!("its recovery has begun with the backup of {}", restore.taken_at);
         return Err(host.host.refusal(&cause, "name that backup, or reinstall the host"));
@@ -67,6 +72,9 @@ pub(super) fn extend(
     plan: &mut Plan,
 ) -> Result<(), Failure> {
     let Surveyed { name, host, .. } = &survey.hosts[0];
+    if survey.ca.is_none() {
+        session.local.check_saved_fleet(&backup.index.ca)?;
+    }
     if !survey.can_certify || survey.local.pending_ca.is_some() {
         if !args.replace_ca {
             return refuse("this machine has no working CA of the fleet", super::planner::CA_HINT);
@@ -118,6 +126,7 @@ pub(super) fn step(backup: &Folder) -> Step {
 pub(super) fn adopt(
     session: &mut Session,
     backup: &Folder,
+    host: &Destination,
     replaces_ca: bool,
 ) -> Result<(), Failure> {
     let own = spare(session)?.filter(|it| it.serial >= backup.record.serial);
@@ -146,7 +155,10 @@ pub(super) fn adopt(
         local.replace_people(&admin)?;
         local.record.pending_ca = None;
     }
-    local.record.restore =
-        Some(Restore { taken_at: backup.index.taken_at.clone(), restored: Vec::new() });
+    local.record.restore = Some(Restore {
+        taken_at: backup.index.taken_at.clone(),
+        restored: Vec::new(),
+        host: Some(host.clone()),
+    });
     local.save()
 }

@@ -44,7 +44,12 @@ pub async fn apply(
     };
     if let Some(backup) = &args.folder {
         if let Some(Step::Rebuild { .. }) = plan.steps.first() {
-            super::from_folder::adopt(session, backup, plan.steps.contains(&Step::ReplaceCa))?;
+            super::from_folder::adopt(
+                session,
+                backup,
+                &args.hosts[0],
+                plan.steps.contains(&Step::ReplaceCa),
+            )?;
             session.connect().await?;
             // The summary would list what the folder brings back.
             Box::pin(rebuild(session, setup, args, operator)).await?;
@@ -59,6 +64,7 @@ pub async fn apply(
         return lost_hosts::keep_out(session, &args.lost, args.timeout, operator).await;
     }
 
+    session.local.record.restore.take_if(|_| plan.survivors.is_empty());
     session.local.record.is_recovering |=
         plan.survivors.is_empty() || plan.steps.contains(&Step::ApplyRecord);
     if plan.survivors.is_empty() {

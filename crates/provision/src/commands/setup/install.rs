@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::{
     Failure, Operation,
-    v1::{AfterCanary, GrantSecretsRequest, Policy},
+    v1::{AfterCanary, DrainServicesRequest, GrantSecretsRequest, Policy},
 };
 use model::{
     ServiceName,
@@ -17,6 +17,7 @@ use crate::{
     change::Change,
     edit::fleet_file::policy,
     incomplete,
+    local::Restore,
     plan::HostPlan,
     record::FleetRecord,
     session::{cluster, lost_hosts},
@@ -55,6 +56,15 @@ pub(super) async fn run(
     if let Some(backup) = backup {
         backup.restore(session, args.timeout, &operator).await.map_err(incomplete)?;
         cluster::wait(session, &settings, args.timeout).await?;
+        // A release that the host can fetch by itself would start before its data is back.
+        if session.local.record.restore.is_some() && args.restores_record {
+            let request = DrainServicesRequest {
+                services: settings[0].services.keys().map(ToString::to_string).collect(),
+                by: Some(Operator::new(operator.name.as_str(), Restore::DRAIN_REASON).into()),
+                host: settings[0].agent.host.to_string(),
+            };
+            session.client.operate(Operation::DrainServices(request)).await.map_err(incomplete)?;
+        }
     }
     let record = &change.plan.record;
     let restores_limits = args.restores_record || change.planner.transaction.has_gone_back();
