@@ -51,8 +51,12 @@ pub(crate) async fn run(
 ) -> Result<u8, Failure> {
     context.printer.is_quiet = !std::io::stdout().is_terminal();
     let session = session::for_backup(context).await?;
+    if session::folder_of(&context.options).is_none() {
+        let text =
+            "--folder needs a saved fleet, but --agent or DEPLOYINATOR_AGENTS may name another";
+        return Err(Failure::usage(text, "add `--fleet NAME`"));
+    }
     session.require_cluster()?;
-    // The variables of the environment may name another fleet.
     context.client = session.client.clone();
 
     let mut not_started = Vec::new();
@@ -173,8 +177,9 @@ async fn save_parts(
     not_started: &mut Vec<Failure>,
 ) -> Result<(Snapshot, Vec<Part>), Failure> {
     for _ in 0..MAX_ROUNDS {
-        wait::until(context, "the rollouts", Some(TIMEOUT), |status| Ok(moving_rollouts(status)))
-            .await?;
+        let moving = moving_rollouts(&context.client.status(None).await?);
+        let subject = format!("the rollout of {}", join(moving.iter().map(|it| &it.service)));
+        wait::until(context, &subject, Some(TIMEOUT), |status| Ok(moving_rollouts(status))).await?;
         let snapshot = Snapshot::take(context).await?;
         if !snapshot.is_at_rest() {
             continue;
@@ -247,13 +252,12 @@ impl Snapshot {
     }
 }
 
-/// A rollout that waits for a person or a gate may do so for days, and is saved as it is.
+/// A rollout that waits for a person, a gate or its next wave may do so for days, and is saved as it is.
 fn moving_rollouts(status: &StatusResponse) -> Vec<Pending> {
     let is_moving = |service: &&ServiceStatus| {
-        let is_held = service
-            .holds
-            .iter()
-            .any(|it| it.needs_person() || it.gate.is_some() || it.behind.is_some());
+        let is_held = service.holds.iter().any(|it| {
+            it.needs_person() || it.gate.is_some() || it.behind.is_some() || it.name == "wave_soak"
+        });
         service.migration_lock.is_some()
             || service.active.as_ref().is_some_and(|it| it.paused.is_none() && !is_held)
     };

@@ -3,7 +3,10 @@
 use std::fmt;
 
 use api::v1::{ServiceStatus, StatusResponse};
-use model::{ReleaseId, Revision, ServiceName, fleet::Fleet};
+use model::{
+    ReleaseId, Revision, ServiceName,
+    fleet::{Fleet, MigrationState},
+};
 use provision::backup;
 
 use crate::{
@@ -29,7 +32,7 @@ pub(super) struct Basis {
     releases: Vec<ReleaseId>,
     /// The last migration and contract of every service, because its database may be in the folders
     /// of another.
-    databases: Vec<(Option<Revision>, u32)>,
+    databases: Vec<(Option<Revision>, usize, u32)>,
 }
 
 impl Basis {
@@ -40,7 +43,9 @@ impl Basis {
                 basis.releases.extend(service.last_completed().map(|it| it.id.clone()));
             }
             let last = service.migrations().values().map(|it| it.ended).max();
-            basis.databases.push((last, service.database().contracted));
+            let per_host = service.migrations().values().flat_map(|it| it.hosts.values());
+            let on_hosts = per_host.filter(|it| **it == MigrationState::Succeeded).count();
+            basis.databases.push((last, on_hosts, service.database().contracted));
         }
         basis
     }
@@ -93,7 +98,10 @@ pub(super) async fn list(
 
 async fn locations(context: &Context, service: &ServiceStatus) -> Result<Vec<Location>, Failure> {
     if service.has_folders() && service.hosts.iter().all(|it| it.stands_by) {
-        let next = format!("see how to bring it back: `deployinator status {}`", service.service);
+        let next = format!(
+            "see how to bring it back: `deployinator status {0}`. Or give it up: `deployinator remove {0}`",
+            service.service
+        );
         return Err(Failure::rejected("no host has it", &next));
     }
 

@@ -2,6 +2,8 @@
 
 use std::{fs::Metadata, path::Path};
 
+use provision::backup::{RECORD_FILE, SECRETS_FILE, STATE_FILE};
+
 use super::head;
 
 /// The usual files with credentials, as the last parts of their paths.
@@ -72,6 +74,11 @@ pub(super) fn is_secret(root: &Path, path: &Path, metadata: &Metadata) -> bool {
 
 /// Whether `data save` or `cluster backup` has written this file.
 fn is_backup(file: &Path) -> bool {
+    let is_part = [SECRETS_FILE, RECORD_FILE].iter().any(|name| file.ends_with(name));
+    if is_part && file.with_file_name(STATE_FILE).exists() {
+        return true;
+    }
+
     let head = head(file, 1024).unwrap_or_default();
     api::archive::Label::find(head.as_bytes()).is_some()
         || (head.starts_with(r#"{"format":"#) && head.contains(r#""taken_by":"#))
