@@ -89,7 +89,12 @@ async fn one_backup_brings_everything_back() -> Result<()> {
             user.cli(command, 0).await?;
         }
         assert_contains(&user.cli("ban list", 0).await?, &["eve"])?;
-        user.cli_over_ssh(recover, 5).await.map(drop)
+        user.cli_over_ssh(recover, 5).await?;
+
+        assert_contains(
+            &user.cli("data restore db --empty --yes", 0).await?,
+            &["if web uses db as its database"],
+        )
     })
     .await
 }

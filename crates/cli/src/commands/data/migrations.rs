@@ -4,9 +4,14 @@
 use api::{
     archive::Label,
     format::{join_truncated, short},
-    v1::ServiceStatus,
+    v1::{RolloutKind, ServiceStatus},
 };
 use provision::join;
+
+use crate::{
+    commands::{Context, unless_refused},
+    failure::Failure,
+};
 
 pub(super) struct Gap {
     pub(super) warning: String,
@@ -39,6 +44,50 @@ pub(super) fn gap(service: &ServiceStatus, host: &str, label: Option<&Label>) ->
         warning: format!("this data may lack the migration of {names}, which counts as done"),
         remedy: remedy(service, missing, generation, &database.partners),
     })
+}
+
+/// A service without a site or a migration may be the database of any other.
+pub(super) async fn gaps_of_clients(
+    context: &Context,
+    service: &ServiceStatus,
+    label: Option<&Label>,
+) -> Result<Vec<Gap>, Failure> {
+    let mut gaps = Vec::new();
+    if !service.migrations.is_empty() || !service.domains.is_empty() {
+        return Ok(gaps);
+    }
+
+    let mut covered = Vec::new();
+    for other in context.client.status(None).await?.services {
+        let Ok(name) = other.service.parse() else { continue };
+        if other.migrations.is_empty() || covered.contains(&other.service) {
+            continue;
+        }
+        let mut later = unless_refused(context.client.history(&name, 0).await)?.rollouts;
+        let saved_at_ms = label.map_or(0, |it| it.saved_at_ms);
+        later.retain(|it| {
+            it.kind() == RolloutKind::Push && it.ended_ms.is_none_or(|end| end > saved_at_ms)
+        });
+        let is_later = |id: &&String| {
+            label.is_none() || later.iter().flat_map(|it| &it.target).any(|it| it.id == **id)
+        };
+        let missing: Vec<_> = other.migrated_on("").filter(is_later).collect();
+
+        let database = other.database.clone().unwrap_or_default();
+        let before = label.and(later.last()).and_then(|it| it.before.as_ref());
+        let generation = before.map_or(database.floor, |it| it.generation());
+        if !missing.is_empty() {
+            gaps.push(Gap {
+                warning: format!(
+                    "if {name} uses {} as its database, this data may lack its last migration",
+                    service.service
+                ),
+                remedy: remedy(&other, missing, generation, &database.partners),
+            });
+            covered.extend(database.partners);
+        }
+    }
+    Ok(gaps)
 }
 
 fn remedy(

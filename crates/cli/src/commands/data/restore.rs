@@ -45,7 +45,8 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
         None => "the archive's data, of an unknown release and date".to_owned(),
     };
     let gap = migrations::gap(&service, target.host.as_str(), label);
-    gap.iter().for_each(|gap| warn(&gap.warning));
+    let others = migrations::gaps_of_clients(context, &service, label).await?;
+    gap.iter().chain(&others).for_each(|gap| warn(&gap.warning));
     if let Some(owner) = archive.as_ref().and_then(Archive::service)
         && !target.service_names().contains(&owner.to_string())
         && context.client.status(None).await?.service(owner.as_str()).is_some()
@@ -64,8 +65,10 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
     announce(context, args.common.yes, &effect)?;
 
     let kept = replace_folders(context, &target, archive).await?;
-    if target.stands_by {
-        resume_waiting_push(context, &target).await?;
+    if target.stands_by
+        && let Err(failure) = resume_waiting_push(context, &target).await
+    {
+        warn(&failure.text);
     }
 
     let mut done = target.done("data restore", format!("restored {subject} with {content}"));
@@ -98,6 +101,7 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
         };
         warn(&format!("{}; {remedy}", gap.warning));
     }
+    others.iter().for_each(|gap| warn(&format!("{}; {}", gap.warning, gap.remedy)));
     started
 }
 
@@ -129,7 +133,9 @@ async fn resume_waiting_push(context: &Context, target: &Location) -> Result<(),
         let status = context.client.status(None).await?;
         let push = status.service(name).and_then(|it| it.active.as_ref());
         if push.is_some_and(|it| {
-            it.phase_kind() == RolloutWord::Halted && it.parts.is_empty() && it.paused.is_none()
+            it.phase.as_ref().is_some_and(|it| it.halted_during() == RolloutWord::Staging)
+                && it.parts.is_empty()
+                && it.paused.is_none()
         }) {
             let by = Some(Operator::new(operator_name(None), "the data is restored").into());
             context
