@@ -28,7 +28,9 @@ const SUGGESTIONS: &[(&[&str], &[&str])] = &[
     (&["host", "nodes", "node", "agents", "members"], &["hosts list", "cluster show"]),
     (&["migrate", "migrations"], &["migration show"]),
     (&["config", "settings", "set"], &["policy show", "policy set"]),
-    (&["backup", "restore"], &["cluster backup", "recover", "cluster recover"]),
+    (&["backup"], &["cluster backup", "data save"]),
+    (&["restore"], &["data restore", "recover"]),
+    (&["env", "environment", "vars"], &["secrets set", "secrets list"]),
     (&["domain", "domains", "site", "sites"], &["status", "setup"]),
     (&["release", "releases"], &["history"]),
     (&["job", "jobs", "cron"], &["status", "runs list"]),
@@ -45,6 +47,12 @@ const SYNONYMS: &[&[&str]] = &[
 
 /// Adds suggestions to an unknown-command error. `words` are the program's arguments.
 pub(crate) fn add_suggestions(mut error: clap::Error, words: &[String]) -> clap::Error {
+    if let Some(tip) = tip(&error, words) {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+        return error;
+    }
     if error.kind() != ErrorKind::InvalidSubcommand {
         return error;
     }
@@ -73,6 +81,30 @@ pub(crate) fn add_suggestions(mut error: clap::Error, words: &[String]) -> clap:
     error
 }
 
+/// For mistakes that no subcommand of the same parent corrects.
+fn tip(error: &clap::Error, words: &[String]) -> Option<&'static str> {
+    let has = |word| words.iter().any(|it| it == word);
+    let typed = error
+        .get(ContextKind::InvalidSubcommand)
+        .or(error.get(ContextKind::InvalidArg))?
+        .to_string();
+    Some(match (error.kind(), typed.as_str()) {
+        (ErrorKind::UnknownArgument, "--json") => "use `--output json`",
+        (ErrorKind::InvalidSubcommand, "version") => {
+            "use `--version`; for the agents' versions: `deployinator hosts list`"
+        }
+        (ErrorKind::InvalidSubcommand, "add" | "create") if has("hosts") => {
+            "add a host with `deployinator setup USER@HOST`"
+        }
+        (ErrorKind::MissingRequiredArgument, _)
+            if has("push") && !has("system") && !typed.contains("--") =>
+        {
+            "to deploy this folder: `deployinator push . --wait`"
+        }
+        _ => return None,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
@@ -91,6 +123,21 @@ mod tests {
         let error = error_for("--fleet prod secrets rm KEY");
         assert!(error.contains("'unset'") && !error.contains("uninstall"), "{error}");
         assert!(!error_for("policy rm").contains("remove"));
+    }
+
+    #[test]
+    fn common_guesses_get_the_right_command() {
+        for (typed, expected) in [
+            ("push", "push . --wait"),
+            ("push --wait", "push . --wait"),
+            ("status --json", "--output json"),
+            ("version", "--version"),
+            ("env", "secrets set"),
+            ("backup", "data save"),
+            ("hosts add h2", "setup USER@HOST"),
+        ] {
+            assert!(error_for(typed).contains(expected), "{}", error_for(typed));
+        }
     }
 
     #[test]
