@@ -59,7 +59,7 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
         warn(&format!(
             "{name} already exists, with another key. Both keys will have the role {after}, unless the CA was replaced since. If this is another person, use another name"
         ));
-        if !ssh.dry_run && confirm::may_ask() {
+        if !ssh.dry_run && confirm::must_confirm() {
             confirm::prompt(&format!("give {name} a second key"))?;
         }
     }

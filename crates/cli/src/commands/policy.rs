@@ -333,11 +333,8 @@ impl PolicyFile {
         // An empty file is rarely meant, so it needs an answer even on a terminal in CI.
         let is_confirmed =
             if self.is_empty { context.options.yes } else { confirm::is_unattended() };
-        if removes_any
-            && should_ask
-            && !is_confirmed
-            && (confirm::can_prompt() || (self.is_stdin && confirm::has_terminal()))
-        {
+        let has_user = confirm::can_prompt() || (self.is_stdin && confirm::has_terminal());
+        if removes_any && should_ask && (confirm::is_strict() || (has_user && !is_confirmed)) {
             confirm::prompt("remove gates or alarms")?;
         }
         Ok(())

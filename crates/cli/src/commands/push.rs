@@ -115,7 +115,7 @@ async fn check_and_push(
         application::check_named(&context.client, &services).await?;
     }
     let mut current = Vec::new();
-    if file.is_some() || confirm::may_ask() {
+    if file.is_some() || confirm::must_confirm() {
         current = context.service_statuses(&services).await?;
     }
     if let Some(file) = &file {
@@ -251,7 +251,7 @@ async fn confirm_data_risks(
     current: &[ServiceStatus],
     push: &PushRequest,
 ) -> Result<Vec<String>, Failure> {
-    if !confirm::may_ask() || !has_persistent_folders(current) {
+    if !confirm::must_confirm() || !has_persistent_folders(current) {
         return Ok(Vec::new());
     }
     let warnings = context.client.preview_push(push.clone()).await?.data_warnings;

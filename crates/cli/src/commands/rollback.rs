@@ -173,7 +173,7 @@ fn confirm_surprises(plans: &mut [RevertPlan], with_staged_secrets: bool) -> Res
     } else {
         return Ok(());
     };
-    if !confirm::may_ask() {
+    if !confirm::must_confirm() {
         return Ok(());
     }
 

@@ -27,7 +27,7 @@ pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failur
         running.extend(before.stopped.is_none().then(|| service.clone()));
         let Some(warning) = restore_warning(before) else { continue };
         context.printer.notice(&warning);
-        if !args.yes && confirm::can_prompt() {
+        if !args.yes && (confirm::can_prompt() || confirm::is_strict()) {
             confirm::prompt(&format!("start {service}"))?;
         }
     }

@@ -87,7 +87,7 @@ pub(super) async fn confirm_naming(
     services: &[ServiceName],
     push: &PushRequest,
 ) -> Result<Vec<String>, Failure> {
-    if !confirm::may_ask() || services[0].is_system() {
+    if !confirm::must_confirm() || services[0].is_system() {
         return Ok(Vec::new());
     }
     let status = client.status(None).await?;

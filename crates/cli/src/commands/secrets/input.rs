@@ -82,7 +82,7 @@ pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
         return Err(failed("it has no NAME=VALUE line".into()));
     }
     parsed.warnings.iter().for_each(|warning| render::warn(&format!("{source}: {warning}")));
-    let has_user = confirm::may_ask()
+    let has_user = confirm::must_confirm()
         || (input::is_stdin(path) && confirm::has_terminal() && !confirm::is_unattended());
     if parsed.is_ambiguous && has_user {
         confirm::prompt("secrets import")?;

@@ -11,6 +11,7 @@ use api::Exit;
 use crate::{failure::Failure, render};
 
 const DECLINED: &str = "not confirmed; nothing was changed";
+const STRICT_VARIABLE: &str = "DEPLOYINATOR_STRICT";
 const TERMINAL: &str = "/dev/tty";
 
 static HAS_YES: AtomicBool = AtomicBool::new(false);
@@ -65,6 +66,17 @@ pub(crate) fn may_ask() -> bool {
     can_prompt() && !is_unattended()
 }
 
+/// Whether a risky step needs [`prompt`]. Otherwise it passes with a warning.
+pub(crate) fn must_confirm() -> bool {
+    may_ask() || is_strict()
+}
+
+/// Whether a script is refused where a person would be asked.
+pub(crate) fn is_strict() -> bool {
+    let value = std::env::var_os(STRICT_VARIABLE).unwrap_or_default();
+    !["", "0", "false"].iter().any(|off| value == *off) && !HAS_YES.load(Ordering::Relaxed)
+}
+
 /// Records `--yes` for all prompts of this process.
 pub(crate) fn set_yes(yes: bool) {
     HAS_YES.store(yes, Ordering::Relaxed);
@@ -81,6 +93,10 @@ pub(crate) fn is_ci() -> bool {
 
 /// Prompts, and fails unless the user types "yes".
 pub(crate) fn prompt(action: &str) -> Result<(), Failure> {
+    if is_strict() && (is_ci() || !(can_prompt() || has_terminal())) {
+        let text = format!("{action}: this needs a confirmation, because {STRICT_VARIABLE} is set");
+        return Err(Failure::rejected(text, "read the warning above; to go on anyway, add --yes"));
+    }
     if ask("type yes to continue") {
         return Ok(());
     }

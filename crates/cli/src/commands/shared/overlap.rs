@@ -26,5 +26,5 @@ pub(crate) async fn confirm_restart(
         }
     }
 
-    if has_warned && confirm::may_ask() { confirm::prompt(action) } else { Ok(()) }
+    if has_warned && confirm::must_confirm() { confirm::prompt(action) } else { Ok(()) }
 }

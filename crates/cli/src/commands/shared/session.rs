@@ -177,7 +177,7 @@ impl Frontend for Terminal {
     }
 
     fn confirm(&self, action: &str) -> Result<(), Failure> {
-        if confirm::may_ask() { confirm::prompt(action) } else { Ok(()) }
+        if confirm::must_confirm() { confirm::prompt(action) } else { Ok(()) }
     }
 
     fn is_interactive(&self) -> bool {

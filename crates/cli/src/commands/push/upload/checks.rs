@@ -92,10 +92,10 @@ pub(super) async fn review(
     args: &Push,
 ) -> Result<(), Failure> {
     let cluster = cluster_name(client, folder.root()).await;
-    let may_ask = confirm::may_ask() && !args.no_upload;
+    let must_confirm = confirm::must_confirm() && !args.no_upload;
     blocking(move || {
         folder.warnings(cluster.as_deref()).iter().for_each(|warning| render::warn(warning));
-        if may_ask && folder.credentials().next().is_some() {
+        if must_confirm && folder.credentials().next().is_some() {
             confirm::prompt("send files that may contain credentials")?;
         }
         Ok(())
