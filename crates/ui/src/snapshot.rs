@@ -49,7 +49,13 @@ impl Snapshot {
     }
 
     pub(crate) fn state(&self) -> State {
-        if self.is_live() { self.status.state() } else { State::Unknown }
+        match self.status.state() {
+            _ if !self.is_live() => State::Unknown,
+            state if state > State::InProgress && !self.status.problems().is_empty() => {
+                State::NeedsPerson
+            }
+            state => state,
+        }
     }
 
     pub(crate) fn state_of(&self, service: &ServiceStatus) -> State {

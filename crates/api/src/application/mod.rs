@@ -4,9 +4,17 @@
 //! from histories, so they also work with older agents.
 
 mod push;
+mod verdict;
 
-pub use self::push::{Push, PushStep};
+use model::fleet::Provenance;
+
+pub use self::{
+    push::{Push, PushStep},
+    verdict::{Oddity, Problem},
+};
 use crate::v1::{Definition, Release, ServiceStatus, StatusResponse};
+
+const COMMIT_DIGITS: usize = 7;
 
 /// The services that are deployed together.
 #[derive(Debug, Clone)]
@@ -100,5 +108,25 @@ impl ServiceStatus {
 
     fn position_of(&self, service: &str) -> Option<usize> {
         self.definitions().next()?.services.iter().position(|it| it.service == service)
+    }
+}
+
+/// `None` unless the commit identifies the release, which it does not with uncommitted changes.
+#[must_use]
+pub fn short_commit(git_rev: &str) -> Option<String> {
+    if git_rev.is_empty() || git_rev.ends_with(Provenance::DIRTY) {
+        return None;
+    }
+    let is_hash = Provenance::describe_revision(git_rev) != git_rev;
+    Some(if is_hash { &git_rev[..COMMIT_DIGITS] } else { git_rev }.to_owned())
+}
+
+/// The arguments with which `rollback` selects these services. `application` must mean exactly them.
+#[must_use]
+pub fn selection(application: Option<&str>, services: &[&str]) -> String {
+    match (application, services) {
+        (_, [only]) => (*only).to_owned(),
+        (Some(name), _) => name.to_owned(),
+        (None, _) => format!("--service {}", services.join(" --service ")),
     }
 }

@@ -106,6 +106,8 @@ async fn roll_back(context: &mut Context, args: Rollback, scope: &Scope) -> Resu
                 {
                     snapshot.warn_of_quarantined_targets();
                 }
+                let preview =
+                    preview.map_err(|error| snapshot.advise_reunion(error.into(), is_plain));
                 Ok(preview?.plans)
             }
         };
@@ -261,6 +263,17 @@ impl Snapshot {
             services.push((name.clone(), context.client.history(name, 0).await?));
         }
         Ok(Self { status, services })
+    }
+
+    /// The services of a split application have no common previous release.
+    fn advise_reunion(&self, failure: Failure, is_plain: bool) -> Failure {
+        let application = self.status.application_of(self.services[0].0.as_str());
+        match application.and_then(|it| it.split(&self.status)) {
+            Some(split) if is_plain && failure.exit == Exit::Rejected => {
+                Failure { next: Some(split.to_string()), ..failure }
+            }
+            _ => failure,
+        }
     }
 
     fn add_job_changes(&self, plans: &mut [RevertPlan]) {

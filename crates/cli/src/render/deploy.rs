@@ -6,15 +6,18 @@ use std::{
     time::Instant,
 };
 
-use api::v1::{
-    Availability, Event, Hold, HostPhase, HostStatus, MigrationWord, PartState, Release, Rollout,
-    RolloutKind, RolloutWord, ServiceStatus, SettledWord, StatusResponse, event::Detail,
+use api::{
+    application::short_commit,
+    v1::{
+        Availability, Event, Hold, HostPhase, HostStatus, MigrationWord, PartState, Release,
+        Rollout, RolloutKind, RolloutWord, ServiceStatus, SettledWord, StatusResponse,
+        event::Detail,
+    },
 };
 use model::{RolloutId, ServiceName};
 
 use super::{
-    Printer, failure_output::Failures, history::short_commit, join_truncated, short, status,
-    timeline::Timeline, warn,
+    Printer, failure_output::Failures, join_truncated, short, status, timeline::Timeline, warn,
 };
 
 const MAX_LISTED_HOSTS: usize = 6;

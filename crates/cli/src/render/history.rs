@@ -18,8 +18,6 @@ use super::{
     text::{by, date},
 };
 
-const COMMIT_DIGITS: usize = 7;
-
 pub(crate) fn history(history: &HistoryResponse, details: bool, paint: Paint) -> String {
     let table = match history.rollouts.first() {
         None => "no rollouts yet".to_owned(),
@@ -87,7 +85,8 @@ fn version_and_change(push: &Push<'_>, all: &[Rollout]) -> (String, String) {
         all.iter().filter(|it| it.id <= rollout.id && release(it) == release(rollout));
     let origin = earlier.find_map(|it| it.provenance.clone()).unwrap_or_default();
     let is_dirty = origin.git_rev.ends_with(Provenance::DIRTY);
-    let version = short_commit(&origin.git_rev).unwrap_or_else(|| release(rollout));
+    let version =
+        api::application::short_commit(&origin.git_rev).unwrap_or_else(|| release(rollout));
 
     let mut action = kind(rollout);
     let services: Vec<_> = push.rollouts().iter().map(|it| it.service.as_str()).collect();
@@ -100,15 +99,6 @@ fn version_and_change(push: &Push<'_>, all: &[Rollout]) -> (String, String) {
     let reason = rollout.by.as_ref().map(|by| by.reason.clone()).unwrap_or_default();
     let parts: Vec<_> = [action, subject, reason].into_iter().filter(|it| !it.is_empty()).collect();
     (version, parts.join(": "))
-}
-
-/// `None` unless the commit identifies the release, which it does not with uncommitted changes.
-pub(super) fn short_commit(git_rev: &str) -> Option<String> {
-    if git_rev.is_empty() || git_rev.ends_with(Provenance::DIRTY) {
-        return None;
-    }
-    let is_hash = Provenance::describe_revision(git_rev) != git_rev;
-    Some(if is_hash { &git_rev[..COMMIT_DIGITS] } else { git_rev }.to_owned())
 }
 
 /// A row for each service's rollout.

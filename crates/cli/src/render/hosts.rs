@@ -87,17 +87,9 @@ pub(super) fn lines(service: &ServiceStatus, options: RenderOptions, text: &mut 
     text.push_str(&more);
 }
 
-/// Whether a host is unreachable, and its service suffers, but no hold gives advice.
-pub(super) fn is_only_unreachable(host: &HostStatus, service: &ServiceStatus) -> bool {
-    host.silent_ms.is_some()
-        && host.is_included()
-        && service.capacity().condition.is_alarming()
-        && !service.holds.iter().any(|hold| hold.host() == host.host)
-}
-
 /// Whether other lines say all there is to say about this host.
 fn is_ordinary(host: &HostStatus, service: &ServiceStatus) -> bool {
-    if host.change.is_none() && is_only_unreachable(host, service) {
+    if host.change.is_none() && host.is_only_unreachable(service) {
         return true;
     }
 

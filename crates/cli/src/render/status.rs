@@ -86,9 +86,16 @@ pub(super) fn header(status: &StatusResponse, options: RenderOptions) -> String 
 pub(super) fn notices(status: &StatusResponse, options: RenderOptions) -> String {
     let paint = options.paint;
     let mut text = String::new();
-    if let Some(host) = summary::unreachable(status).first().filter(|_| options.summary) {
+    if let Some(host) = status
+        .hosts_where(api::v1::HostStatus::is_only_unreachable)
+        .first()
+        .filter(|_| options.summary)
+    {
         let line = format!("{} {}", paint.faint("next:"), unreachable_advice(host));
         let _ = writeln!(text, "{}", wrap(&line, options.width, 4));
+    }
+    for oddity in status.oddities() {
+        let _ = writeln!(text, "{}", wrap(&oddity.to_string(), options.width, 4));
     }
     for (hosts, description) in [
         (&status.plaintext, "still using plaintext"),
@@ -314,26 +321,19 @@ fn downtime_line(downtime: Downtime) -> &'static str {
     }
 }
 
-fn job_has_problem(job: &JobStatus) -> bool {
-    let last = job.last.as_ref();
-    job.stalled || last.is_some_and(|it| it.is_failure() || job.last_killed_ms == Some(it.ended_ms))
-}
-
 /// A long list is cut to the jobs that matter most, so that it does not bury the other lines.
 fn job_list(service: &ServiceStatus, options: RenderOptions) -> Vec<String> {
     const SHOWN: usize = 10;
 
     let mut jobs: Vec<_> = service.jobs.iter().collect();
     if options.summary {
-        jobs.retain(|job| job_has_problem(job) || job.blocked_by.is_some());
+        jobs.retain(|job| job.has_problem() || job.blocked_by.is_some());
     }
     let mut summary = None;
     if jobs.len() > SHOWN && !options.all {
-        jobs.sort_by_key(|job| {
-            (!job_has_problem(job), job.lock.is_none(), job.notes().count() == 0)
-        });
+        jobs.sort_by_key(|job| (!job.has_problem(), job.lock.is_none(), job.notes().count() == 0));
         let hidden = jobs.split_off(SHOWN);
-        let problems = hidden.iter().filter(|job| job_has_problem(job)).count();
+        let problems = hidden.iter().filter(|job| job.has_problem()).count();
         summary = Some(format!(
             "jobs: {} more, {problems} with a problem; --all lists them",
             hidden.len()

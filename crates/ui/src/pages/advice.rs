@@ -83,7 +83,7 @@ fn suggestions(page: &Page<'_>, suggestions: &[Suggestion]) -> Markup {
     }
 }
 
-fn copyable(page: &Page<'_>, command: &str) -> Markup {
+pub(super) fn copyable(page: &Page<'_>, command: &str) -> Markup {
     let options =
         page.fleet_options.iter().map(|option| quote(option)).collect::<Vec<_>>().join(" ");
     html! {

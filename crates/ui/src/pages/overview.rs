@@ -30,11 +30,11 @@ pub(super) fn render(page: &Page<'_>) -> Markup {
     applications.sort_by_cached_key(|it| it.services.iter().map(|it| snapshot.state_of(it)).min());
     html! {
         (hero(page, &services))
+        @for service in &services { (advice::action_needed(page, service)) }
+        (notices(page))
         @if !services.is_empty() {
             div.stack #services { @for application in &applications { (card(page, application)) } }
         }
-        @for service in &services { (advice::action_needed(page, service)) }
-        (notices(page))
         // Omit routine per-host events, which would crowd out the rest.
         (activity::render(page, snapshot.events.iter().map(AsRef::as_ref).filter(|it| activity::is_notable(it)), true))
     }
@@ -44,12 +44,9 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
     let snapshot = page.snapshot;
     let state = snapshot.state();
     let affected: Vec<_> = services.iter().filter(|it| snapshot.state_of(it) == state).collect();
-    let failing_jobs = services.iter().flat_map(|it| &it.jobs).filter_map(jobs::problem).count();
-    let only_jobs_fail = state == State::Ok && failing_jobs > 0;
+    let problems: Vec<_> = snapshot.status.problems().iter().map(ToString::to_string).collect();
     let title = match (state, &affected[..]) {
-        _ if only_jobs_fail => {
-            headline(&count(failing_jobs, "job"), State::NeedsPerson, failing_jobs > 1)
-        }
+        (State::NeedsPerson, []) => headline("the fleet", state, false),
         (State::Unknown, _) => headline("the fleet", state, false),
         (_, []) => "No services yet".to_owned(),
         (State::Ok, all) if all.len() == services.len() => headline("All services", state, true),
@@ -57,9 +54,11 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
         (_, several) => headline(&count(several.len(), "service"), state, true),
     };
     let hosts: BTreeSet<_> = services.iter().flat_map(|it| &it.hosts).map(|it| &it.host).collect();
-    let summary = html! { (count(snapshot.status.services.len(), "service")) " on " (count(hosts.len(), "host")) };
-    let tone = if only_jobs_fail { Tone::Warn } else { widgets::state(state).0 };
-    widgets::hero(tone, &title, &summary)
+    let summary = html! {
+        (count(snapshot.status.services.len(), "service")) " on " (count(hosts.len(), "host"))
+        @if !problems.is_empty() && state != State::Unknown { ", " (problems.join("; ")) }
+    };
+    widgets::hero(widgets::state(state).0, &title, &summary)
 }
 
 fn card(page: &Page<'_>, application: &Application<'_>) -> Markup {
@@ -121,10 +120,14 @@ fn notices(page: &Page<'_>) -> Markup {
     ];
     notices.retain(|(hosts, _)| !hosts.is_empty());
     notices.extend(status.notices.iter().map(|notice| (&notice.hosts, notice.text.as_str())));
+    let oddities = status.oddities();
     html! {
-        @if !notices.is_empty() {
+        @if !notices.is_empty() || !oddities.is_empty() {
             section.card #notices {
                 header { (Tone::Warn) h2 { "Notices" } }
+                @for oddity in &oddities {
+                    div.entry { p { (oddity.text) ":" } (advice::copyable(page, &oddity.command)) }
+                }
                 @for (hosts, text) in notices {
                     p.entry { strong { (join_truncated(hosts, HOSTS_SHOWN)) } ": " (shortened(text)) }
                 }

@@ -3,49 +3,32 @@
 use std::collections::BTreeSet;
 
 use api::{
-    application::Application,
-    v1::{Availability, Health, HostStatus, ServiceStatus, StatusResponse},
+    application::{Application, short_commit},
+    v1::{Health, HostStatus, ServiceStatus, StatusResponse},
     view::State,
 };
 use model::fleet::Provenance;
 
-use super::{RenderOptions, body, describe_state, job_has_problem, push_lines};
+use super::{RenderOptions, body, describe_state, push_lines};
 use crate::render::{
-    history::short_commit,
-    hosts::is_only_unreachable,
     ids::{join_truncated, short},
     paint::{Paint, columns, pad},
 };
 
 /// The most hosts, holds or notices in one list.
 const MAX_ENTRIES: usize = 12;
-const MAX_LISTED_NAMES: usize = 3;
 
 /// The size of what is shown, and its problems.
 pub(super) fn verdict(status: &StatusResponse, options: RenderOptions) -> String {
-    let hosts = hosts_where(status, |_, _| true);
+    let hosts = status.hosts_where(|_, _| true);
     let size =
         format!("{} on {}", count(status.services.len(), "service"), count(hosts.len(), "host"));
     if status.stale {
         return size;
     }
 
-    let troubled = status.with_system().filter(|it| has_problem(status, it));
-    let failed = status.with_system().filter(|it| has_failed_push(it));
-    let lists = [
-        ("cannot reach", unreachable(status)),
-        ("problems in", troubled.map(|it| it.service.as_str()).collect()),
-        (
-            "a failed push of",
-            failed.map(|it| it.application_name().unwrap_or(&it.service)).collect(),
-        ),
-        ("another release on excluded", hosts_where(status, is_left_behind)),
-    ];
-    let mut problems = Vec::new();
-    for (label, names) in lists.into_iter().filter(|(_, names)| !names.is_empty()) {
-        let names = join_truncated(&Vec::from_iter(names), MAX_LISTED_NAMES);
-        problems.push(options.paint.bad(&format!("{label} {names}")));
-    }
+    let problems: Vec<_> =
+        status.problems().iter().map(|it| options.paint.bad(&it.to_string())).collect();
     if !problems.is_empty() {
         return format!("{size}, {}", problems.join("; "));
     }
@@ -56,39 +39,9 @@ pub(super) fn verdict(status: &StatusResponse, options: RenderOptions) -> String
     if is_quiet { format!("{size}, {}", options.paint.good("no problems")) } else { size }
 }
 
-pub(super) fn unreachable(status: &StatusResponse) -> BTreeSet<&str> {
-    hosts_where(status, is_only_unreachable)
-}
-
-fn hosts_where(
-    status: &StatusResponse,
-    test: fn(&HostStatus, &ServiceStatus) -> bool,
-) -> BTreeSet<&str> {
-    let hosts =
-        status.with_system().flat_map(|it| it.hosts.iter().filter(move |host| test(host, it)));
-    hosts.map(|it| it.host.as_str()).collect()
-}
-
-fn is_left_behind(host: &HostStatus, service: &ServiceStatus) -> bool {
-    let releases = host.current.as_ref().zip(service.completed.as_ref());
-    host.excluded.is_some()
-        && host.availability() == Availability::In
-        && releases.is_some_and(|(a, b)| a.id != b.id)
-}
-
-fn has_failed_push(service: &ServiceStatus) -> bool {
-    service.quarantine.iter().any(|it| it.rollout >= Some(service.last_good_push))
-}
-
-fn has_problem(status: &StatusResponse, service: &ServiceStatus) -> bool {
-    status.state_of(service) <= State::RollingBack
-        || service.jobs.iter().any(job_has_problem)
-        || service.channel.as_ref().is_some_and(|it| it.trouble.is_some() || it.refused.is_some())
-}
-
 /// The services by application. Those with a problem or other news come first.
 pub(super) fn services(status: &StatusResponse, options: RenderOptions) -> String {
-    let rank = |it: &&ServiceStatus| (!has_problem(status, it), body(it, options).is_empty());
+    let rank = |it: &&ServiceStatus| (!status.has_problem(it), body(it, options).is_empty());
     let mut applications = status.applications();
     applications
         .extend(status.system.iter().map(|it| Application { name: None, services: vec![it] }));

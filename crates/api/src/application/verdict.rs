@@ -1,0 +1,214 @@
+//! What is wrong with a fleet. `status`, the page and its title all show this.
+
+use std::{collections::BTreeSet, fmt};
+
+use super::Application;
+use crate::{
+    format::{join_truncated, short},
+    v1::{Availability, HostStatus, JobStatus, ServiceStatus, StatusResponse},
+    view::State,
+};
+
+const MAX_LISTED_NAMES: usize = 3;
+
+/// One kind of problem, with the hosts, services or applications that have it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Problem {
+    label: &'static str,
+    names: BTreeSet<String>,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} {}",
+            self.label,
+            join_truncated(&Vec::from_iter(&self.names), MAX_LISTED_NAMES)
+        )
+    }
+}
+
+/// A state that may be intended, so `status --check` accepts it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Oddity {
+    pub text: String,
+    /// The command that ends it.
+    pub command: String,
+}
+
+impl fmt::Display for Oddity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: `{}`", self.text, self.command)
+    }
+}
+
+impl StatusResponse {
+    /// The fleet's problems, worst first.
+    #[must_use]
+    pub fn problems(&self) -> Vec<Problem> {
+        let applications = self.applications();
+        let name = |it: &ServiceStatus| it.service.clone();
+        let failed = self.with_system().filter(|it| it.has_failed_push());
+        let split = applications.iter().filter(|it| it.lagging_service().is_some());
+        let alarming = self.notices.iter().filter(|it| it.is_alarming());
+        let all = [
+            ("cannot reach", self.hosts_where(HostStatus::is_only_unreachable)),
+            (
+                "problems in",
+                self.with_system().filter(|it| self.has_problem(it)).map(name).collect(),
+            ),
+            ("problems on", alarming.flat_map(|it| it.hosts.clone()).collect()),
+            (
+                "a failed push of",
+                failed.map(|it| it.application_name().unwrap_or(&it.service).to_owned()).collect(),
+            ),
+            ("different pushes in", split.map(Application::title).collect()),
+            ("another release on excluded", self.hosts_where(HostStatus::is_left_behind)),
+            (
+                "a manifest has dropped",
+                applications.iter().flat_map(Application::leftovers).map(name).collect(),
+            ),
+        ];
+        let problems = all.into_iter().map(|(label, names)| Problem { label, names });
+        problems.filter(|it| !it.names.is_empty()).collect()
+    }
+
+    /// The split applications, and the running services that their manifests have dropped.
+    #[must_use]
+    pub fn oddities(&self) -> Vec<Oddity> {
+        let mut all = Vec::new();
+        for application in self.applications() {
+            all.extend(application.split(self));
+            all.extend(application.leftovers().map(|ServiceStatus { service, .. }| Oddity {
+                text: format!("{service} still runs, but {} no longer defines it. To remove it, and keep its data", application.title()),
+                command: format!("deployinator remove {service}"),
+            }));
+        }
+        all
+    }
+
+    #[must_use]
+    pub fn has_problem(&self, service: &ServiceStatus) -> bool {
+        self.state_of(service) <= State::RollingBack
+            || service.jobs.iter().any(JobStatus::has_problem)
+            || service
+                .channel
+                .as_ref()
+                .is_some_and(|it| it.trouble.is_some() || it.refused.is_some())
+    }
+
+    #[must_use]
+    pub fn hosts_where(&self, test: fn(&HostStatus, &ServiceStatus) -> bool) -> BTreeSet<String> {
+        let hosts =
+            self.with_system().flat_map(|it| it.hosts.iter().filter(move |host| test(host, it)));
+        hosts.map(|it| it.host.clone()).collect()
+    }
+}
+
+impl<'a> Application<'a> {
+    /// Whether the service's release defines a partner whose own release no longer defines it.
+    #[must_use]
+    pub fn has_dropped(&self, service: &ServiceStatus) -> bool {
+        self.services.iter().any(|other| {
+            service.position_of(&other.service).is_some()
+                && other.position_of(&service.service).is_none()
+        })
+    }
+
+    fn is_settled(&self) -> bool {
+        self.services.iter().all(|it| it.active.is_none())
+    }
+
+    fn running(&self) -> impl Iterator<Item = &'a ServiceStatus> {
+        let all = self.services.iter().copied();
+        all.filter(|it| it.completed.is_some() && it.stopped.is_none() && !it.hosts.is_empty())
+    }
+
+    fn leftovers(&self) -> impl Iterator<Item = &'a ServiceStatus> {
+        self.running().filter(|it| self.is_settled() && self.has_dropped(it))
+    }
+
+    /// Of the services that one manifest defines, the one with the oldest release, if they differ.
+    fn lagging_service(&self) -> Option<(&'a ServiceStatus, Vec<&'a ServiceStatus>)> {
+        let mut all: Vec<_> = self.running().filter(|it| !self.has_dropped(it)).collect();
+        let first = *all.first()?;
+        all.retain(|it| first.position_of(&it.service).is_some());
+        if !self.is_settled() || all.iter().all(|it| it.release_id() == first.release_id()) {
+            return None;
+        }
+
+        let was_left = |service: &ServiceStatus| {
+            let others = all.iter().filter(|it| it.release_id() != service.release_id());
+            others.flat_map(|it| &it.rolled_back).any(|id| id == service.release_id())
+        };
+        let oldest = *all.iter().min_by_key(|it| (was_left(it), it.last_good_push))?;
+        Some((oldest, all))
+    }
+
+    /// Says that its services run different pushes, with the rollback that reunites them.
+    #[must_use]
+    pub fn split(&self, status: &StatusResponse) -> Option<Oddity> {
+        let (oldest, all) = self.lagging_service()?;
+        let versions: Vec<_> =
+            all.iter().map(|it| format!("{} runs {}", it.service, it.version())).collect();
+        let names: Vec<_> = all.iter().map(|it| it.service.as_str()).collect();
+        let name =
+            self.name.filter(|it| status.service(it).is_none() && all.len() == self.services.len());
+        Some(Oddity {
+            text: format!(
+                "{} is split: {}. To reunite it, push, or go back",
+                self.title(),
+                versions.join(", ")
+            ),
+            command: format!(
+                "deployinator rollback {} --to {}",
+                super::selection(name, &names),
+                short(oldest.release_id())
+            ),
+        })
+    }
+}
+
+impl ServiceStatus {
+    fn release_id(&self) -> &str {
+        self.completed.as_ref().map_or("", |it| &it.id)
+    }
+
+    /// The name of the push that it runs.
+    #[must_use]
+    pub fn version(&self) -> String {
+        super::short_commit(self.git_rev()).unwrap_or_else(|| short(self.release_id()))
+    }
+
+    fn has_failed_push(&self) -> bool {
+        self.quarantine.iter().any(|it| it.rollout >= Some(self.last_good_push))
+    }
+}
+
+impl HostStatus {
+    /// Whether a host is unreachable, and its service suffers, but no hold gives advice.
+    #[must_use]
+    pub fn is_only_unreachable(&self, service: &ServiceStatus) -> bool {
+        self.silent_ms.is_some()
+            && self.is_included()
+            && service.capacity().condition.is_alarming()
+            && !service.holds.iter().any(|hold| hold.host() == self.host)
+    }
+
+    fn is_left_behind(&self, service: &ServiceStatus) -> bool {
+        let releases = self.current.as_ref().zip(service.completed.as_ref());
+        self.excluded.is_some()
+            && self.availability() == Availability::In
+            && releases.is_some_and(|(a, b)| a.id != b.id)
+    }
+}
+
+impl JobStatus {
+    #[must_use]
+    pub fn has_problem(&self) -> bool {
+        let last = self.last.as_ref();
+        self.stalled
+            || last.is_some_and(|it| it.is_failure() || self.last_killed_ms == Some(it.ended_ms))
+    }
+}
