@@ -247,9 +247,7 @@ impl HostStatus {
             && health.probe.as_ref().is_none_or(|probe| probe.passed);
         // `standing` is the target's health in the balancer, which agents of all versions report
         // only as text.
-        is_healthy
-            && (health.standing() == "initial"
-                || health.standing().starts_with("it gets no requests"))
+        is_healthy && (health.standing() == "initial" || crate::sentences::gets_no_requests(health))
     }
 
     /// Whether the service keeps exiting, though it may be up at this moment.

@@ -20,17 +20,32 @@ pub struct Failure {
     pub text: String,
     /// The suggested next step.
     pub next: Option<String>,
+    pub kind: FailureKind,
+    /// The saved fleet that has failed, if it is not the command's own.
+    pub fleet: Option<String>,
+}
+
+/// The causes that a caller treats specially.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FailureKind {
+    /// No agent answers.
+    Unreachable,
+    /// The user has not confirmed a question.
+    Declined,
+    UnknownService(String),
+    JobRunning,
+    Other,
 }
 
 impl Failure {
-    /// Whether it reports [`ClientError::Unreachable`].
-    #[must_use]
-    pub fn is_unreachable(&self) -> bool {
-        self.exit == Exit::Unavailable && self.text.contains(": no agent answers: ")
-    }
-
     pub fn new(exit: Exit, text: impl Into<String>, next: Option<&str>) -> Self {
-        Self { exit, text: text.into(), next: next.map(str::to_owned) }
+        Self {
+            exit,
+            text: text.into(),
+            next: next.map(str::to_owned),
+            kind: FailureKind::Other,
+            fleet: None,
+        }
     }
 
     pub fn rejected(text: impl Into<String>, next: &str) -> Self {
@@ -59,7 +74,14 @@ impl From<ClientError> for Failure {
             next = source.source();
         }
         let is_expired = matches!(&error, ClientError::Refused { reason, .. } if tls::TrustError::is_expiry(reason));
+        let kind = match &error {
+            ClientError::Unreachable { .. } => FailureKind::Unreachable,
+            ClientError::Refused { reason, .. } => crate::sentences::refusal_kind(reason),
+            _ => FailureKind::Other,
+        };
         Self {
+            kind,
+            fleet: None,
             exit: error.exit(),
             text,
             next: if is_expired { Some(EXPIRED_HINT.into()) } else { error.next() },

@@ -10,6 +10,7 @@
 //! Out of scope: the layout of output. This crate provides only the shared wording, so that all
 //! clients agree.
 
+pub mod advice;
 pub mod application;
 pub mod archive;
 pub mod brief;
@@ -34,6 +35,7 @@ pub mod refusal;
 #[cfg(test)]
 mod released;
 mod responses;
+pub mod sentences;
 mod texts;
 pub mod view;
 pub mod warrant;
@@ -52,7 +54,7 @@ pub use convert::{
 pub use cursor::InvalidCursor;
 pub use enum_names::{code, enum_label};
 pub use exit::Exit;
-pub use failure::{Failure, RENEW_HOST_HINT, REPLACE_CA_HINT};
+pub use failure::{Failure, FailureKind, RENEW_HOST_HINT, REPLACE_CA_HINT};
 pub use logs::{LogKey, LogPositions};
 pub use operation::Operation;
 pub use responses::{MaybeStale, Stale};

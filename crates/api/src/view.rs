@@ -126,7 +126,7 @@ impl Hold {
             "host_silent" => self.ends_in_ms.is_none(),
             // A person is needed if a drained host holds the slot, which agents of 0.1.0 report
             // only in this text.
-            "no_free_slot" => self.ends_when.contains("hosts admit"),
+            "no_free_slot" => crate::sentences::ends_with_an_admit(self),
             _ => true,
         })
     }

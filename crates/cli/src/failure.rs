@@ -8,8 +8,12 @@ use serde_json::json;
 
 use crate::render;
 
-pub(crate) fn print(Failure { exit, text, next }: &Failure, json: bool) {
+pub(crate) fn print(Failure { exit, text, next, fleet, .. }: &Failure, json: bool) {
+    if let Some(fleet) = fleet {
+        render::audience::switch_to(fleet);
+    }
     if json {
+        let next = next.as_deref().map(render::audience::advise);
         let text = json!({ "error": text, "next": next, "exit_code": exit.code() });
         // If the write fails, the exit code still reports the failure.
         let _ = writeln!(std::io::stdout(), "{}", sanitize_json(&redact(&text.to_string())));

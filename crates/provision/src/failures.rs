@@ -48,9 +48,6 @@ pub fn collect_all<T>(
     let Some(exit) = exit else { return Ok(values) };
     causes.dedup();
     remedies.dedup();
-    Err(Failure {
-        exit,
-        text: causes.join("\n  "),
-        next: (!remedies.is_empty()).then(|| remedies.join("\n        ")),
-    })
+    let next = (!remedies.is_empty()).then(|| remedies.join("\n        "));
+    Err(Failure::new(exit, causes.join("\n  "), next.as_deref()))
 }

@@ -62,8 +62,7 @@ fn alternatives(command: &str) -> Vec<String> {
     if command.contains(VERDICTS) {
         return VERDICTS.split('|').map(|verdict| command.replace(VERDICTS, verdict)).collect();
     }
-    // Agents suggest the `release` alias, for compatibility with older CLIs.
-    vec![command.replace("deployinator quarantine release ", "deployinator quarantine lift ")]
+    vec![api::sentences::without_aliases(command)]
 }
 
 /// Whether the user has to replace this word.

@@ -1,14 +1,14 @@
 //! Suggests the next step after a rollout has ended.
 
 use model::{
-    fleet::{Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, Service, Warning},
+    fleet::{
+        Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, RolloutKind, Service, Warning,
+        stored_reason::StoredReason,
+    },
     planner::{Hold, HoldReason},
 };
 
 use super::image_advice;
-
-/// The text by which the host state machine reports a missed deadline.
-const DEADLINE_MARKER: &str = "deadline of ";
 
 /// The suggested next step. `quarantined` is the reason that the release is quarantined, if it is.
 pub(super) fn next_step(
@@ -29,8 +29,9 @@ pub(super) fn next_step(
                 ("", "")
             };
             format!(
-                "the rollback failed, and {service} is still on {}{state}. Push a fix, or choose another target: `deployinator rollback {service} --to RELEASE{option}`{}",
+                "the rollback failed, and {service} is still on {}{state}. Push a fix, or choose another target: `{}{option}`{}",
                 bad.id,
+                further_rollback(fleet, rollout),
                 changed_secrets(fleet, rollout).unwrap_or_default()
             )
         }
@@ -164,7 +165,7 @@ fn staged_secrets(rollout: &Rollout) -> String {
 
 /// Explains how to deploy a quarantined release after all.
 fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
-    let full_disk = rollout.failures.iter().find(|(_, it)| it.reason.ends_with(Failure::FULL_DISK));
+    let full_disk = rollout.failures.iter().find(|(_, it)| StoredReason(&it.reason).is_full_disk());
     if let Some(((host, _), release)) = full_disk.zip(rollout.target.as_ref()) {
         return format!(
             "free disk space on {host}. Unless this release filled the disk, lift its quarantine, and push it again: \
@@ -179,7 +180,7 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         None => "fix the release and push it again; this one is quarantined".to_owned(),
     };
     let timed_out = |(_, failure): &(_, Failure)| {
-        failure.phase == PhaseKind::Probing && failure.reason.contains(DEADLINE_MARKER)
+        failure.phase == PhaseKind::Probing && StoredReason(&failure.reason).is_missed_deadline()
     };
     let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
     let lift = format!(
@@ -193,7 +194,7 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         && (*outcome == Outcome::FailedInMigration
             || (rollout.downtime.stopped && rollout.waves == 0));
     let key = match outcome {
-        Outcome::FailedInMigration if why.contains(DEADLINE_MARKER) => "deadlines.migrate",
+        Outcome::FailedInMigration if StoredReason(why).is_missed_deadline() => "deadlines.migrate",
         _ if !rollout.service.is_system() && rollout.failures.iter().any(timed_out) => {
             "deadlines.healthy"
         }
@@ -211,13 +212,41 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         }
         _ => return fix,
     };
-    let wait = format!(
-        "it only needs more time: set {key} higher in a policy file, lift the quarantine with {lift}, and push it again with \
+    format!(
+        "{fix}. If it only needs more time: set {key} higher in a policy file, lift the quarantine with {lift}, and push it again with \
          `--policy FILE`"
-    );
-    if remedy.is_some() {
-        format!("{fix}. If {wait}")
-    } else {
-        format!("if {wait}; otherwise {fix}")
-    }
+    )
+}
+
+/// The command that takes all services of a failed rollback to the push before its target.
+fn further_rollback(fleet: &Fleet, rollback: &Rollout) -> String {
+    let services = super::outcome::services(fleet, &rollback.service, rollback.id);
+    let names: Vec<_> = services.iter().map(model::ServiceName::as_str).collect();
+    let release = rollback.before.as_ref().filter(|it| it.services().count() == names.len());
+    let application = release.and_then(|it| it.application()).map(|it| it.as_str());
+    let application =
+        application.filter(|name| fleet.services.keys().all(|it| it.as_str() != *name));
+
+    let record = &fleet.services[&rollback.service];
+    let failed = rollback.target.as_ref().map(|it| &it.id);
+    let pushes = record
+        .rollouts()
+        .values()
+        .filter(|it| it.kind == RolloutKind::Push && it.outcome() == Some(&Outcome::Completed));
+    let earlier = pushes
+        .filter_map(|it| Some((it.id, it.target.as_ref()?)))
+        .take_while(|(_, it)| Some(&it.id) != failed);
+    let is_usable = |release: &model::Release| {
+        record.completed().iter().rev().skip(1).any(|it| it.id == release.id)
+            && !record.quarantine().contains_key(&release.id)
+            && release.generation() >= record.database().floor.generation
+    };
+    let target = earlier
+        .filter(|(_, it)| is_usable(it))
+        .last()
+        .map_or("RELEASE".into(), |(id, _)| id.to_string());
+    format!(
+        "deployinator rollback {} --to {target}",
+        api::application::selection(application, &names)
+    )
 }

@@ -12,6 +12,7 @@ use model::{
     fleet::{
         Availability, ChangeOutcome, EXIT_HALTED, EventKind, Fleet, Halt, HostService,
         MigrationState, Outcome, PhaseKind, Rollout, RolloutKind, RolloutPhase, Task,
+        stored_reason::StoredReason,
     },
     system::Reboot,
 };
@@ -197,10 +198,7 @@ fn quarantined(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
 /// cause.
 fn halt_reason(fleet: &Fleet, rollout: &Rollout, why: &Halt) -> String {
     let Halt::Setback { host, times: 1, reason } = why else { return why.to_string() };
-    let (error, hint) = match reason.find("; the service may be") {
-        Some(end) => (&reason[..end], &reason[end + 2..]),
-        None => (reason.as_str(), ""),
-    };
+    let (error, hint) = StoredReason(reason).error_and_hint();
     let mut text = format!("the new process on {host} failed: {error}");
 
     let record = fleet.hosts.get(host).and_then(|it| it.services.get(&rollout.service));

@@ -77,9 +77,7 @@ pub(crate) async fn run(arguments: Arguments, patience: Patience) -> Result<u8, 
     let json = arguments.is_json();
     let Arguments { common, command } = arguments;
     shared::confirm::set_yes(common.yes);
-    if session::folder_of(&common).is_some() {
-        crate::render::suggest_recover();
-    }
+    crate::render::audience::current().can_recover = session::folder_of(&common).is_some();
     let needs_no_client = matches!(
         command,
         Command::Pack(_)

@@ -43,15 +43,6 @@ struct Snapshot {
 
 pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
     let scope = Scope::new(context.services_to_roll_back(&args.services).await?, &args.services);
-    roll_back(context, args, &scope).await.map_err(|mut failure| {
-        if let Some(next) = &mut failure.next {
-            scope.widen(next);
-        }
-        failure
-    })
-}
-
-async fn roll_back(context: &mut Context, args: Rollback, scope: &Scope) -> Result<u8, Failure> {
     let Rollback { to, from, quarantine, with_staged_secrets, urgent, dry_run, services, wait, by } =
         args;
     let argument = services.named;
@@ -119,9 +110,6 @@ async fn roll_back(context: &mut Context, args: Rollback, scope: &Scope) -> Resu
         }
         let mut plans = plans?;
         snapshot.add_job_changes(&mut plans);
-        for plan in &mut plans {
-            plan.text.iter_mut().chain(&mut plan.warnings).for_each(|text| scope.widen(text));
-        }
         if dry_run || plans.iter().all(|plan| plan.action() == RevertAction::Nothing && !quarantine)
         {
             context.printer.rollback_plans(&plans, dry_run);

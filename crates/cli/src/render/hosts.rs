@@ -191,7 +191,7 @@ pub(super) fn host_line(host: &HostStatus, service: &ServiceStatus, paint: Paint
         .holds
         .iter()
         .any(|hold| hold.name == "unsigned" && hold.host.as_ref() == Some(&host.host));
-    let counts_signatures = |text: &str| is_unsigned && text.contains("too few signatures");
+    let counts_signatures = |text: &str| is_unsigned && api::sentences::counts_signatures(text);
     if let Some(trouble) = &host.stage_trouble {
         let why = if counts_signatures(trouble) { "unsigned" } else { trouble };
         parts.push(paint.bad(&format!("not staged: {why}")));

@@ -304,7 +304,7 @@ pub(super) fn recovery(
             ("replaces", non_empty(&recovery.replaces)),
             ("voters", to_array(&recovery.voters, voter)),
             ("answers", Some(responding.into())),
-            ("next", Some(json!(next))),
+            ("next", Some(next.iter().map(|it| super::advise(it)).collect())),
         ],
     )
 }

@@ -1,12 +1,12 @@
 //! Text and JSON output.
 
 mod access;
+pub(crate) mod audience;
 mod cluster;
 mod database;
 mod deploy;
 mod done;
 mod failure_output;
-mod fleet_options;
 mod fleets;
 mod gates;
 mod health;
@@ -25,7 +25,6 @@ mod preview;
 mod probation;
 mod progress;
 mod quarantine;
-mod recover_hints;
 mod recovery;
 mod rollback;
 mod runs;
@@ -54,13 +53,14 @@ use model::{HostId, RolloutId, ServiceName, output};
 use provision::saved_fleets::SavedFleet;
 use serde_json::{Value, json};
 
+use self::{audience::advise, live::Live, paint::Paint};
 pub(crate) use self::{
+    audience::{set_fleet_name, set_fleet_options},
     database::{
         backup_line, contract_line, contract_remedy, contract_report, database_lines, schema_line,
     },
     done::Done,
     failure_output::failure_with_output,
-    fleet_options::{set_fleet_name, set_fleet_options},
     gates::{frozen_by, gate_line},
     hosts_list::host_summary,
     ids::{prefix, short},
@@ -69,12 +69,10 @@ pub(crate) use self::{
     migrations::migration_line,
     policies::{changes, file as policy_file},
     progress::ProgressMeter,
-    recover_hints::suggest_recover,
     recovery::{BackupResult, RecoveryResult, describe_backup, describe_data_loss},
     status_feed::StatusFeed,
     text::{date, host_phase, join_truncated},
 };
-use self::{fleet_options::with_fleet_options, live::Live, paint::Paint};
 use crate::{
     args::{Color, Output},
     failure::Failure,
@@ -88,22 +86,7 @@ pub(crate) fn format_for_stderr(line: &str) -> String {
 
 /// Shortens ids. On a terminal, also wraps lines and puts each suggested command on its own line.
 fn lay_out(text: &str, width: Option<usize>, indent: usize) -> String {
-    let text = with_current_commands(text);
-    paint::copyable(&paint::wrap(&with_fleet_options(&ids::shortened(&text)), width, indent), width)
-}
-
-/// Agents suggest commands that every CLI has, such as the old alias `quarantine release`.
-fn with_current_commands(text: &str) -> String {
-    let renamed = |line: &str| {
-        let (ours, output) = line.split_at(line.find(paint::GUTTER).unwrap_or(line.len()));
-        let mut ours =
-            ours.replace("deployinator quarantine release ", "deployinator quarantine lift ");
-        if recover_hints::is_enabled() {
-            ours = recover_hints::rewrite(&ours, text);
-        }
-        ours + output
-    };
-    text.split_inclusive('\n').map(renamed).collect()
+    paint::copyable(&paint::wrap(&advise(&ids::shortened(text)), width, indent), width)
 }
 
 /// Prints a warning to standard error.

@@ -92,7 +92,7 @@ pub(super) fn backup_text(BackupResult { metadata, path }: &BackupResult, paint:
     if let Some(stale) = lines.get_mut(1) {
         *stale = format!("  {}", paint.bad(stale));
     }
-    let restore = if super::recover_hints::is_enabled() {
+    let restore = if super::audience::current().can_recover {
         "`deployinator recover HOST --lost NAME --from FILE`"
     } else {
         "`deployinator cluster recover --from FILE --lost HOST --reason WHY`"

@@ -14,9 +14,8 @@ use api::{
 use model::{RolloutId, fleet::UNPROVEN_MIGRATION};
 
 use super::{
-    database,
-    fleet_options::FLEET_NAME,
-    gates, holds, hosts,
+    audience::FLEET_NAME,
+    database, gates, holds, hosts,
     ids::{short, shortened},
     migrations,
     paint::{Paint, wrap},

@@ -5,23 +5,18 @@ use std::{collections::BTreeMap, time::Instant};
 use api::v1::{Ended, Event, Gap, StatusResponse, event::Detail};
 use model::{RolloutId, ServiceName};
 
-use super::{Printer, ids, json, lay_out, live, paint, status, text, with_fleet_options};
-
-/// Rewords an event here, because JSON keeps the agent's text.
-fn in_plain_words(text: &str) -> String {
-    if let Some(rest) = text.strip_prefix("slot of ") {
-        return format!("rollout lock of {rest}");
-    }
-    // That a host has its turn shows in its first step.
-    text.trim_start_matches("granted → ").replace("failed while granted", "failed while preparing")
-}
+use super::{Printer, advise, ids, json, lay_out, live, paint, status, text};
 
 impl Printer {
     pub(crate) fn event(&mut self, event: &Event) {
         if self.json {
             self.write(&json::event(event).to_string());
         } else if self.details || !matches!(event.detail, Some(Detail::Granted(_))) {
-            let text = if self.details { event.text.clone() } else { in_plain_words(&event.text) };
+            let text = if self.details {
+                event.text.clone()
+            } else {
+                api::sentences::in_plain_words(&event.text)
+            };
             let sentence =
                 event.service.as_ref().map(|name| format!("{name}: ")).unwrap_or_default()
                     + &ids::shortened(&text);
@@ -66,8 +61,7 @@ impl Printer {
                 });
             }
             let frame = status::live_view(&status, self.paint, live::width());
-            let frame = super::with_current_commands(&frame);
-            live.draw(&paint::copyable(&with_fleet_options(&frame), live::width()));
+            live.draw(&paint::copyable(&advise(&frame), live::width()));
         }
     }
 

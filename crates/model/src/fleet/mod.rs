@@ -25,6 +25,7 @@ mod secrets;
 mod service;
 pub mod since;
 mod slots;
+pub mod stored_reason;
 mod stored_text;
 mod system;
 #[cfg(test)]

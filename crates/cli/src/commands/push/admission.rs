@@ -68,16 +68,10 @@ fn too_new(key: NewKey) -> Failure {
 }
 
 /// Rewrites an older agent's "unknown key" error as advice to upgrade, for releases that the CLI
-/// could not check locally. That error has no code, so this matches its text.
+/// could not check locally.
 pub(super) fn explain_unknown_key(failure: Failure) -> Failure {
-    let is_unknown = |key: &&NewKey| {
-        let separator = if key.name() == key.path { ' ' } else { '.' };
-        failure.text.contains(&format!("{separator}{}: unknown key", key.name()))
-    };
-    match NEW_KEYS.iter().find(is_unknown) {
-        Some(key) if failure.text.contains(manifest::FILE) => too_new(*key),
-        _ => failure,
-    }
+    let unknown = NEW_KEYS.iter().find(|key| api::sentences::refuses_key(&failure.text, **key));
+    unknown.map_or(failure, |key| too_new(*key))
 }
 
 /// On a terminal, asks for confirmation before a release with an application name replaces a

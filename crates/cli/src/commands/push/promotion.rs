@@ -151,5 +151,9 @@ fn serving_release(service: &ServiceStatus) -> Result<&Release, Failure> {
 }
 
 fn in_fleet(fleet: &str, failure: Failure) -> Failure {
-    Failure { text: format!("fleet {fleet}: {}", failure.text), ..failure }
+    Failure {
+        text: format!("fleet {fleet}: {}", failure.text),
+        fleet: Some(fleet.to_owned()),
+        ..failure
+    }
 }

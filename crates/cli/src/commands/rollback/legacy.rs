@@ -57,10 +57,9 @@ pub(super) fn plan(
         services.iter().map(|(name, service)| input(name, service, status(name))).collect();
     let request = Revert::try_from(request)
         .map_err(|error| Failure::new(Exit::Rejected, error.to_string(), None))?;
-    let plans = request.plan(&inputs).map_err(|why| Failure {
-        exit: Exit::Rejected,
-        text: format!("roll back {first}: {why}"),
-        next: refusal::hint_of(&refusal::refused_for_service(first, &why)),
+    let plans = request.plan(&inputs).map_err(|why| {
+        let next = refusal::hint_of(&refusal::refused_for_service(first, &why));
+        Failure::new(Exit::Rejected, format!("roll back {first}: {why}"), next.as_deref())
     })?;
     Ok(plans.iter().map(|plan| RevertPlan::from_plan(&request, plan)).collect())
 }
@@ -233,8 +232,8 @@ async fn push(
     let action =
         format!("roll back {} to {id}: the agent can only find it by its source", push.service);
     let found = context.client.preview_push(push.clone()).await.map_err(|error| {
-        let Failure { exit, text, next } = error.into();
-        Failure { exit, text: format!("{action}: {text}"), next }
+        let failure = Failure::from(error);
+        Failure { text: format!("{action}: {}", failure.text), ..failure }
     })?;
     let found = found.release.unwrap_or_default().id;
     if found != *id {

@@ -18,24 +18,13 @@ pub(super) struct Scope {
 
 impl Scope {
     pub(super) fn new(services: Vec<ServiceName>, args: &ServiceList) -> Self {
-        Self { services, named: args.names() }
-    }
-
-    /// Makes suggested commands choose the same services. The fleet advises on one at a time.
-    pub(super) fn widen(&self, text: &mut String) {
-        if self.services.len() == 1 {
-            return;
+        let named = args.names();
+        if services.len() > 1 {
+            let mut audience = render::audience::current();
+            audience.services = services.iter().map(ToString::to_string).collect();
+            audience.selection = named.iter().map(ToString::to_string).collect();
         }
-        let flag = if self.named.len() > 1 { " --service " } else { " " };
-        let chosen: String = self.named.iter().flat_map(|name| [flag, name.as_str()]).collect();
-        for service in &self.services {
-            *text =
-                text.replace(&format!(" rollback {service} --"), &format!(" rollback{chosen} --"));
-            if self.named.len() <= 1 {
-                *text =
-                    text.replace(&format!(" history {service}`"), &format!(" history{chosen}`"));
-            }
-        }
+        Self { services, named }
     }
 
     /// Warns if the user has named only some of the services that run a release.

@@ -48,7 +48,7 @@ pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Res
     let granted = loop {
         match context.client.run_job(request.clone()).await.map_err(Failure::from) {
             // A scheduled run has waited for the same update, and got the lock first.
-            Err(failure) if has_waited && failure.text.contains("the job is still running") => (),
+            Err(failure) if has_waited && failure.kind == api::FailureKind::JobRunning => (),
             result => break result,
         }
         if timeout(RETRY_INTERVAL, &mut interrupted).await.is_ok() {

@@ -10,7 +10,7 @@ use api::{
 };
 use model::{ServiceName, definition::Definition, secrets::list};
 
-use super::{argument, confirm, gates::in_progress, lookup, source::is_store_path};
+use super::{argument, gates::in_progress, lookup, source::is_store_path};
 use crate::{args::ServiceList, commands::Context, failure::Failure, render};
 
 impl Context {
@@ -214,7 +214,8 @@ pub(crate) async fn for_each(
             Ok(exit_code) if code == 0 => code = exit_code,
             Ok(_) => (),
             Err(failure) => {
-                let is_refusal = failure.exit == Exit::Rejected && !confirm::is_declined(&failure);
+                let is_refusal =
+                    failure.exit == Exit::Rejected && failure.kind != api::FailureKind::Declined;
                 if let Some(earlier) = failed.replace(failure) {
                     render::warn(&earlier.text);
                 }

@@ -46,8 +46,9 @@ impl Context {
 
     /// Adds the fleet's applications to the refusal of an unknown service.
     pub(crate) async fn explain_unknown_service(&self, failure: &mut Failure) {
-        let Some((_, rest)) = failure.text.split_once("no host declares service ") else { return };
-        let Some((name, _)) = rest.split_once(';') else { return };
+        let (api::FailureKind::UnknownService(name), None) = (&failure.kind, &failure.fleet) else {
+            return;
+        };
         let Ok(status) = self.client.status(None).await else { return };
 
         let applications = lookup::applications_suffix(&status);

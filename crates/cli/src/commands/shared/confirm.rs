@@ -6,11 +6,10 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use api::Exit;
+use api::{Exit, FailureKind};
 
 use crate::{failure::Failure, render};
 
-const DECLINED: &str = "not confirmed; nothing was changed";
 const STRICT_VARIABLE: &str = "DEPLOYINATOR_STRICT";
 const TERMINAL: &str = "/dev/tty";
 
@@ -95,16 +94,14 @@ pub(crate) fn is_ci() -> bool {
 pub(crate) fn prompt(action: &str) -> Result<(), Failure> {
     if is_strict() && (is_ci() || !(can_prompt() || has_terminal())) {
         let text = format!("{action}: this needs a confirmation, because {STRICT_VARIABLE} is set");
-        return Err(Failure::rejected(text, "read the warning above; to go on anyway, add --yes"));
+        let next = "read the warning above; to go on anyway, add --yes";
+        return Err(Failure { kind: FailureKind::Declined, ..Failure::rejected(text, next) });
     }
     if ask("type yes to continue") {
         return Ok(());
     }
-    Err(Failure::new(Exit::Rejected, format!("{action}: {DECLINED}"), None))
-}
-
-pub(crate) fn is_declined(failure: &Failure) -> bool {
-    failure.text.ends_with(DECLINED)
+    let text = format!("{action}: not confirmed; nothing was changed");
+    Err(Failure { kind: FailureKind::Declined, ..Failure::new(Exit::Rejected, text, None) })
 }
 
 /// Returns whether the user types "yes".

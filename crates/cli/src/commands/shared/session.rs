@@ -139,7 +139,11 @@ pub(crate) async fn remember_limits(context: &Context, is_change: bool) {
 
 /// Adds recovery advice if no agent is reachable, and `setup` created the fleet.
 pub(crate) fn advise_if_unreachable(mut failure: Failure, options: &GlobalOptions) -> Failure {
-    if failure.is_unreachable() && folder_of(options).is_some() {
+    let is_from_setup = match &failure.fleet {
+        Some(name) => render::audience::is_from_setup(name),
+        None => folder_of(options).is_some(),
+    };
+    if failure.kind == api::FailureKind::Unreachable && is_from_setup {
         failure.next = Some(format!(
             "{}. To start the agents, or {}",
             failure.next.unwrap_or_default(),

@@ -6,7 +6,7 @@ use api::{
     ClientError, Exit,
     v1::{Availability, HostPhase, HostStatus, ServiceStatus, StatusResponse},
 };
-use model::ServiceName;
+use model::{ServiceName, fleet::stored_reason::StoredReason};
 use tokio::time::{Instant, sleep};
 
 use crate::{args::WaitFor, commands::Context, failure::Failure, render::host_phase};
@@ -82,10 +82,7 @@ impl Goal {
                 format!("{}{}", host_phase(change.phase), waiting_suffix(&host.waits_for))
             }
             (None, Some(hold)) => hold.text.clone(),
-            (None, None)
-                if self == Self::In
-                    && host.trouble == model::fleet::HostService::MAINTENANCE_REASON =>
-            {
+            (None, None) if self == Self::In && StoredReason(&host.trouble).is_maintenance() => {
                 "waiting for its turn".to_owned()
             }
             (None, None) => format!("waiting for its turn{}", detail_suffix(&host.trouble)),
