@@ -225,8 +225,10 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Secrets(Secrets),
     /// Drain and stop a service on all hosts, until `start`.
+    #[command(mut_args(or_application))]
     Stop(Stop),
     /// Start a stopped service.
+    #[command(mut_args(or_application))]
     Start(Start),
     /// Remove a service from some hosts, or from the fleet.
     Remove(Remove),
@@ -234,12 +236,16 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Data(Data),
     /// Pause a rollout; hosts that are being updated finish first.
+    #[command(mut_args(or_application))]
     Pause(RolloutControl),
     /// Resume a paused or halted rollout.
+    #[command(mut_args(or_application))]
     Resume(RolloutControl),
     /// Abort a rollout, and roll back the updated hosts.
+    #[command(mut_args(or_application))]
     Abort(Abort),
     /// Approve a rollout that waits at a gate.
+    #[command(mut_args(or_application))]
     Approve(Approve),
     /// Override a gate, an alarm or the freeze for one rollout.
     #[command(subcommand)]
@@ -257,6 +263,7 @@ pub(crate) enum Command {
     #[command(mut_args(or_application))]
     Logs(Logs),
     /// Run a command with the release, user and variables of a service.
+    #[command(mut_args(or_application))]
     Run(Run),
     /// List or stop jobs and the commands of `run`, or show their output.
     #[command(subcommand)]

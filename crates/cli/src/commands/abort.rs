@@ -31,7 +31,7 @@ pub(super) async fn run(context: &mut Context, args: Abort) -> Result<u8, Failur
     let is_active = |service: &ServiceStatus| {
         service.active.as_ref().is_some_and(|active| pushes.insert(active.id))
     };
-    let services = context.services_where(args.of.service_arg.name(), is_active).await?;
+    let services = context.select(&args.of.service_arg, is_active).await?;
     for_each(&services, async |service| abort(context, service, &args).await).await
 }
 

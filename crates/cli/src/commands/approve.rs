@@ -18,9 +18,8 @@ use super::{
 use crate::{args::Approve, failure::Failure, render::Done};
 
 pub(super) async fn run(context: &mut Context, args: Approve) -> Result<u8, Failure> {
-    let services = context
-        .services_where(args.service_arg.name(), |service| needs_approval(service, &args))
-        .await?;
+    let services =
+        context.select(&args.service_arg, |service| needs_approval(service, &args)).await?;
     for_each(&services, async |service| approve(context, service, &services, &args).await).await
 }
 

@@ -21,8 +21,7 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: RolloutControl) -> Result<u8, Failure> {
-    let services =
-        context.services_where(args.service_arg.name(), |service| service.active.is_some()).await?;
+    let services = context.select(&args.service_arg, |service| service.active.is_some()).await?;
     for_each(&services, async |service| pause(context, service, &services, &args).await).await
 }
 

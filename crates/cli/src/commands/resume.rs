@@ -22,7 +22,7 @@ pub(super) async fn run(context: &mut Context, args: RolloutControl) -> Result<u
             .find(|rollout| rollout.paused.is_some() || rollout.phase_kind() == RolloutWord::Halted)
             .is_some_and(|rollout| pushes.insert(rollout.id))
     };
-    let services = context.services_where(args.service_arg.name(), is_resumable).await?;
+    let services = context.select(&args.service_arg, is_resumable).await?;
     for_each(&services, async |service| resume(context, service, &args).await).await
 }
 

@@ -25,7 +25,7 @@ pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure>
     let is_on_host = |it: &v1::ServiceStatus| {
         args.host.as_ref().is_none_or(|host| it.host(host.as_str()).is_some())
     };
-    let service = context.services_where(args.service_arg.name(), is_on_host).await?.remove(0);
+    let service = context.select(&args.service_arg, is_on_host).await?.remove(0);
     let mut hosts = Hosts::new(&context.client, &service).await?;
     let host = match args.host {
         Some(host) => host.to_string(),

@@ -18,7 +18,7 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: Stop) -> Result<u8, Failure> {
-    let services = context.services(args.service_arg.name()).await?;
+    let services = context.select(&args.service_arg, |_| true).await?;
     if !args.confirmation.yes {
         confirm_stop(context, &services).await?;
     }

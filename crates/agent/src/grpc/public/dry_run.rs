@@ -50,6 +50,7 @@ pub(crate) async fn push(
     // An older leader would drop the fields that it does not know, and simulate another push.
     dispatcher.check_readable(&push.clone().into_mutation(release.clone())).await?;
     let warnings = if is_direct {
+        dispatcher.check_name(&incoming, &release).await?;
         dispatcher.check_on_hosts(&push, &release).await?
     } else {
         Warnings::default()

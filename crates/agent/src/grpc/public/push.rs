@@ -23,6 +23,28 @@ impl Dispatcher {
         push_response(&reply, release)
     }
 
+    /// Refuses the name of an application in which the caller has no service. The commands of its
+    /// owners would otherwise include the caller's services.
+    pub(super) async fn check_name<M>(
+        &self,
+        incoming: &Incoming<M>,
+        release: &model::Release,
+    ) -> Result<(), Status> {
+        let Some(name) = release.application().filter(|_| incoming.is_limited()) else {
+            return Ok(());
+        };
+        let mut services = Box::pin(self.own_status(None)).await?.services;
+        services.retain(|it| it.application_name() == Some(name.as_str()));
+        if services.is_empty()
+            || services.iter().any(|it| incoming.check_scope(&[&it.service]).is_ok())
+        {
+            return Ok(());
+        }
+        let text =
+            format!("the application {name} exists, and your role includes none of its services");
+        Err(api::refusal::rejected(text, Some("choose another name in deployinator.toml")))
+    }
+
     pub(super) async fn start_push(
         &self,
         incoming: Incoming<v1::PushRequest>,
@@ -32,6 +54,7 @@ impl Dispatcher {
         incoming.check_scope(&scope::of_push(&push.options.also, push.policy.as_ref()))?;
         self.check_pushed_policy(&push).await?;
         let release = self.resolve_release(&incoming, &push).await?;
+        self.check_name(&incoming, &release).await?;
         let warnings = self.check_on_hosts(&push, &release).await?;
 
         let membership = self.membership()?;

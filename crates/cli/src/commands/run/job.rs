@@ -144,12 +144,23 @@ async fn find_service(
     args: &Run,
 ) -> Result<ServiceName, Failure> {
     let named = args.service_arg.name();
-    let mut status = context.client.status(named.as_ref()).await?;
+    let mut status = match context.find_application(args.service_arg.named.as_ref()).await? {
+        Some(status) => status,
+        None => context.client.status(named.as_ref()).await?,
+    };
     check_quorum(&status, "run a job")?;
     fleet_level::check_at_least(since::JOBS, &status, "run --job")?;
     // Another application may have a job of the same name.
     if named.is_some() || !application::project_services()?.is_empty() {
-        let selected = context.services(named).await?;
+        let selected = context
+            .services(
+                status
+                    .services
+                    .iter()
+                    .filter(|_| named.is_some())
+                    .filter_map(|it| it.service.parse().ok()),
+            )
+            .await?;
         status.services.retain(|it| selected.iter().any(|name| name.as_str() == it.service));
     }
     let owners = status.services.iter().filter(|it| it.job(job.as_str()).is_some());

@@ -6,6 +6,7 @@ use model::{ServiceName, secrets::list};
 
 use super::lookup;
 use crate::{
+    args::ServiceArg,
     commands::{Context, unless_refused},
     failure::Failure,
     render,
@@ -42,6 +43,26 @@ impl Context {
             ));
         }
         Ok(None)
+    }
+
+    /// Like [`Self::services_where`], but the argument may name an application.
+    pub(crate) async fn select(
+        &self,
+        argument: &ServiceArg,
+        mut applies: impl FnMut(&ServiceStatus) -> bool,
+    ) -> Result<Vec<ServiceName>, Failure> {
+        let Some(mut status) = self.find_application(argument.named.as_ref()).await? else {
+            return self.services_where(argument.name(), applies).await;
+        };
+        // A service that the manifest has dropped runs old code, so it must not come first.
+        let whole = status.clone();
+        status.services.sort_by_key(|it| whole.applications()[0].has_dropped(it));
+
+        let mut services = names(&status, |_| true);
+        super::application::check_owner(&status, &services)?;
+        let first = services[..1].to_vec();
+        services.retain(|name| status.service(name.as_str()).is_some_and(&mut applies));
+        Ok(if services.is_empty() { first } else { services })
     }
 
     /// Adds the fleet's applications to the refusal of an unknown service.
