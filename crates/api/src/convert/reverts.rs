@@ -81,6 +81,7 @@ impl v1::RevertPlan {
                 .into_iter()
                 .chain(quarantine)
                 .chain(staged_secrets(request, plan))
+                .chain(newer_secrets(request, plan))
                 .collect(),
             warnings: already_undone(plan.input)
                 .filter(|_| request.is_plain())
@@ -110,6 +111,22 @@ fn kept_secrets(request: &Revert, plan: &RevertPlan<'_>) -> Vec<String> {
         .filter(|name| !is_replaced(name))
         .map(Into::into)
         .collect()
+}
+
+/// A user may take a rollback for the way to undo `secrets set`.
+fn newer_secrets(request: &Revert, plan: &RevertPlan<'_>) -> Option<String> {
+    let RevertAction::RollBack(target) = plan.action else { return None };
+    let service = plan.input.service;
+    let mut kept = service.secrets_set_since(target);
+    kept.retain(|name| {
+        !(request.with_staged_secrets && service.secrets.staged().contains_key(*name))
+    });
+    let first = kept.first()?;
+    Some(format!(
+        "{0} keeps its newer secrets: {1}. If one is wrong, set it again: `deployinator secrets set {first} --service {0}`",
+        plan.input.name,
+        secrets::list(&kept)
+    ))
 }
 
 fn secrets_warning(plan: &RevertPlan<'_>, kept: &[String]) -> Option<String> {

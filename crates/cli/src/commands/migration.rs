@@ -41,6 +41,7 @@ async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure>
         if status.services.iter().any(|service| service.service == *input) {
             status.services.retain(|service| service.service == *input);
         } else {
+            let input = &context.release_id(args.service.as_ref(), input).await?;
             for service in &mut status.services {
                 service
                     .migrations
@@ -87,6 +88,7 @@ const RETRY_RISK: &str = "the migration runs again; if it is still running, or i
 
 async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
     let Retry { release, service, wait, confirmation } = args;
+    let release = context.release_id(service.as_ref(), &release).await?;
     let service =
         context.database_service(service, |service| has_release(service, &release)).await?;
     let status = context.client.status(Some(&service)).await?;
@@ -155,6 +157,7 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
 
 async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let Resolve { release, verdict, service, confirmation } = args;
+    let release = context.release_id(service.as_ref(), &release).await?;
     let service =
         context.database_service(service, |service| has_release(service, &release)).await?;
     let statuses = context.client.status(Some(&service)).await?.services;

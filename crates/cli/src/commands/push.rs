@@ -187,6 +187,7 @@ async fn deliver_and_push(
     for upload in delivery.uploads().iter().filter(|upload| !upload.summary.is_empty()) {
         context.printer.progress(&upload.summary);
     }
+    let git_rev = provenance.git_rev.clone();
     let push = PushRequest {
         service: services[0].to_string(),
         also: services[1..].iter().map(ToString::to_string).collect(),
@@ -214,7 +215,10 @@ async fn deliver_and_push(
         context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
     pushed.warnings.retain(|warning| !confirmed.contains(warning));
     delivery.warn_if_different(pushed.release.as_ref());
-    pushed.release.iter().for_each(|release| context.printer.schema(release));
+    if let Some(release) = &pushed.release {
+        context.printer.names.add(&release.id, &git_rev);
+        context.printer.schema(release);
+    }
     changes.iter().chain(&pushed.job_changes).for_each(|change| context.printer.progress(change));
     let rollout = RolloutId(pushed.rollout);
     if args.wait.until().is_none() {

@@ -29,7 +29,8 @@ pub(super) async fn run(context: &mut Context, args: Quarantine) -> Result<u8, F
             let services = context.services(args.service_arg.name()).await?;
             for_each(&services, async |service| add(context, service, &args).await).await
         }
-        Quarantine::Lift(args) => {
+        Quarantine::Lift(mut args) => {
+            args.release = context.release_id(args.service.as_ref(), &args.release).await?;
             let has_release = |service: &ServiceStatus| {
                 lookup::release(
                     service.quarantine.iter().map(|entry| &entry.release),

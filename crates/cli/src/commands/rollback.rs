@@ -62,6 +62,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     };
     let mut snapshot =
         Snapshot::read(context, services).await.map_err(|failure| suggest_to(failure, argument))?;
+    context.printer.names.add_rollouts(snapshot.services[0].1.rollouts.iter());
     snapshot.warn_of_full_disks();
     scope.warn_of_split(context, &snapshot.status).await?;
     if with_staged_secrets {

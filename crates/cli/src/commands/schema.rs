@@ -28,12 +28,15 @@ pub(super) async fn run(context: &mut Context, args: Schema) -> Result<u8, Failu
     }
 }
 
-async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
+async fn set(context: &mut Context, mut args: SchemaSet) -> Result<u8, Failure> {
     let service = context.database_service(args.service_arg.name(), |_| true).await?;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "a minimum schema version")?;
     if args.backup.is_some() {
         fleet_level::check_at_least(since::DATABASE_HISTORY, &status, "--backup")?;
+    }
+    for input in &mut args.undo {
+        *input = context.release_id(Some(&service), input).await?;
     }
     let current = into_service(status, &service).unwrap_or_default();
     let (prompt, request) = match args.backup {

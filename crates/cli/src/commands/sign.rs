@@ -116,7 +116,12 @@ fn resolve_release(
     }
     let known =
         rollouts.iter().filter_map(|rollout| rollout.target.as_ref()).chain(&status.completed);
-    lookup::release(known.map(|release| &release.id), query, &action, &hint)
+    lookup::release(known.map(|release| &release.id), query, &action, &hint).or_else(|_| {
+        let history =
+            api::v1::HistoryResponse { rollouts: rollouts.to_vec(), ..Default::default() };
+        let found = lookup::known_releases(Some(status), &history, query, &action, &hint)?;
+        Ok(lookup::only(&found, query, &action)?.id.clone())
+    })
 }
 
 fn show(statement: &Statement, status: &ServiceStatus, rollouts: &[Rollout]) {

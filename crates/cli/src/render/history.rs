@@ -95,7 +95,10 @@ fn version_and_change(push: &Push<'_>, all: &[Rollout]) -> (String, String) {
     } else if rollout.kind() == RolloutKind::Push && !origin.subject.is_empty() {
         action.clear();
     }
-    let subject = if is_dirty { "uncommitted changes".to_owned() } else { origin.subject };
+    let mut subject = if is_dirty { "uncommitted changes".to_owned() } else { origin.subject };
+    if rollout.changes_secrets {
+        subject.clear();
+    }
     let reason = rollout.by.as_ref().map(|by| by.reason.clone()).unwrap_or_default();
     let parts: Vec<_> = [action, subject, reason].into_iter().filter(|it| !it.is_empty()).collect();
     (version, parts.join(": "))
@@ -159,6 +162,7 @@ fn kind(rollout: &Rollout) -> String {
         (RolloutKind::RollbackOf, false) => format!("rollback of {reverted}"),
         (RolloutKind::RollbackOf, true) => format!("abort of {reverted}"),
         (RolloutKind::Rollback, _) => "rollback".to_owned(),
+        _ if rollout.changes_secrets => "change of secrets".to_owned(),
         _ if rollout.reboot.is_some() => "reboot".to_owned(),
         _ => enum_label::<RolloutKind>(rollout.kind),
     }

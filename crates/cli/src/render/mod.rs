@@ -19,6 +19,7 @@ mod live;
 mod locks;
 mod logs;
 mod migrations;
+mod names;
 mod paint;
 mod policies;
 mod preview;
@@ -117,6 +118,7 @@ pub(crate) struct Printer {
     closed: bool,
     /// Whether events name their service, as in the watch of a joint push.
     names_services: bool,
+    pub(crate) names: names::Names,
     /// Omits progress, and prints only notices and results.
     pub(crate) is_quiet: bool,
     /// The gate holds that a watch has printed and that still apply, by service and text.
@@ -144,6 +146,7 @@ impl Printer {
             columns: logs::Columns::default(),
             closed: false,
             names_services: false,
+            names: names::Names::default(),
             is_quiet: false,
             announced: Vec::new(),
             deploy: deploy::DeployProgress::new(),
@@ -162,7 +165,11 @@ impl Printer {
 
     /// Prints a progress line. On a terminal, continuation lines are indented by `indent`.
     fn wrapped_line(&mut self, text: &str, indent: usize) {
-        self.line(&lay_out(text, live::width().filter(|_| !self.json), indent));
+        self.line(&lay_out(&self.with_commits(text), live::width().filter(|_| !self.json), indent));
+    }
+
+    fn with_commits(&self, text: &str) -> String {
+        if self.details || self.json { text.to_owned() } else { self.names.apply(text) }
     }
 
     fn line(&mut self, text: &str) {

@@ -44,6 +44,7 @@ impl Printer {
 
     /// A replay has no live view, because the status is not that of its time.
     pub(crate) fn live_status(&mut self, status: &StatusResponse, is_replay: bool) {
+        status.services.iter().for_each(|it| self.names.add_service(it));
         self.names_services = status.services.len() > 1;
         if let Some(live) = self.live.as_mut().filter(|_| !is_replay) {
             let mut status = status.clone();
@@ -127,7 +128,7 @@ impl Printer {
                     self.paint.faint(&format!("exit code {}", ended.exit()))
                 );
             }
-            let text = lay_out(&text, live::width(), 6);
+            let text = lay_out(&self.with_commits(&text), live::width(), 6);
             self.write(text.trim_end());
         }
     }

@@ -109,7 +109,7 @@ pub(super) fn change(rollout: &Rollout) -> Markup {
     html! {
         @match rollout.kind() {
             RolloutKind::Restart if rollout.reboot.is_some() => "Reboot",
-            RolloutKind::Restart if rollout.changes_secrets => { "New secrets for " (target) },
+            RolloutKind::Restart if rollout.changes_secrets => { "Change of secrets for " (target) },
             RolloutKind::Restart => { "Restart of " (target) },
             RolloutKind::Rollback | RolloutKind::RollbackOf => { "Back to " (target) },
             _ => { (release(rollout.before.as_ref(), &rollout.service)) " → " (target) },

@@ -1,9 +1,15 @@
 //! Resolves omitted service names and abbreviated release ids.
 
-use api::v1::{HistoryResponse, Release, Rollout, ServiceStatus, StatusResponse};
-use model::{ServiceName, ids::InvalidId};
+use std::collections::BTreeMap;
 
-use crate::{failure::Failure, render::short};
+use api::v1::{HistoryResponse, Release, Rollout, ServiceStatus, StatusResponse};
+use model::{RolloutId, ServiceName, ids::InvalidId};
+
+use crate::{
+    commands::{Context, unless_refused},
+    failure::Failure,
+    render::short,
+};
 
 /// Shortest abbreviation of a git revision, as in git.
 const GIT_ABBREVIATION: usize = 4;
@@ -88,7 +94,7 @@ pub(crate) fn release<'a>(
     }
 }
 
-/// Finds a service's releases by id, git revision or source. Returns at least one, and several if a
+/// Finds a service's releases by id, rollout, git revision or source. Returns at least one, and several if a
 /// revision was built more than once.
 pub(crate) fn known_releases<'a>(
     status: Option<&'a ServiceStatus>,
@@ -118,6 +124,11 @@ pub(crate) fn known_releases<'a>(
             .filter(|status| is_same_revision(status.git_rev(), query))
             .and_then(|status| status.completed.as_ref()),
     );
+    if found.is_empty() && !known().any(|it| matches_prefix(&it.id, query)) {
+        found.extend(
+            history.rollouts.iter().filter(|it| is_rollout(it, query)).flat_map(|it| &it.target),
+        );
+    }
     if found.is_empty() || known().any(|release| release.id == query) {
         let id = release(known().map(|release| &release.id), query, action, hint)?;
         found = known().filter(|release| release.id == id).collect();
@@ -125,6 +136,48 @@ pub(crate) fn known_releases<'a>(
     found.sort_by_key(|release| &release.id);
     found.dedup_by_key(|release| &release.id);
     Ok(found)
+}
+
+pub(super) fn is_rollout(rollout: &Rollout, query: &str) -> bool {
+    RolloutId(rollout.id).to_string() == query
+}
+
+impl Context {
+    /// Turns a commit or a rollout into the id of its release. Returns any other input as it is.
+    pub(crate) async fn release_id(
+        &self,
+        service: Option<&ServiceName>,
+        query: &str,
+    ) -> Result<String, Failure> {
+        let mut status = unless_refused(self.client.status(service).await)?;
+        let recorded = status.with_system().flat_map(|it| {
+            it.migrations
+                .iter()
+                .map(|it| &it.release)
+                .chain(it.quarantine.iter().map(|it| &it.release))
+        });
+        if query.starts_with(model::ReleaseId::DIRECTORY_PREFIX)
+            || recorded.into_iter().any(|id| matches_prefix(id, query))
+        {
+            return Ok(query.to_owned());
+        }
+        if service.is_none() {
+            super::application::keep_project(&mut status);
+        }
+
+        let mut found = BTreeMap::new();
+        for service in status.with_system() {
+            let name = service.service.parse().map_err(|error| invalid_id(&error))?;
+            let history = unless_refused(self.client.history(&name, 0).await)?;
+            let releases =
+                known_releases(Some(service), &history, query, "", "").unwrap_or_default();
+            found.extend(releases.into_iter().map(|it| (it.id.clone(), it.clone())));
+        }
+        if found.keys().all(|id| matches_prefix(id, query)) {
+            return Ok(query.to_owned());
+        }
+        Ok(only(&Vec::from_iter(found.values()), query, "find the release")?.id.clone())
+    }
 }
 
 /// Whether `query` is the source that the release was pushed from. An uploaded store path is
@@ -146,7 +199,7 @@ pub(crate) fn only<'a>(
     let names: Vec<String> = found.iter().map(|release| short(&release.id)).collect();
     let text =
         format!("{action}: {} releases came from {query:?}: {}", names.len(), names.join(", "));
-    Err(Failure::rejected(text, "name one of them by its id"))
+    Err(Failure::rejected(text, "name its rollout instead: `deployinator history` lists them"))
 }
 
 pub(crate) fn is_hash(text: &str) -> bool {

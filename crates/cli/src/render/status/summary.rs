@@ -12,6 +12,7 @@ use model::fleet::Provenance;
 use super::{RenderOptions, body, describe_state, push_lines};
 use crate::render::{
     ids::{join_truncated, short},
+    names::Names,
     paint::{Paint, columns, pad},
 };
 
@@ -63,6 +64,9 @@ pub(super) fn services(status: &StatusResponse, options: RenderOptions) -> Strin
         let application = pad(&application, application_width);
         let name = pad(&options.paint.strong(&service.service), service_width);
         let facts = facts(status, service, options.paint).join("  ");
+        let mut names = Names::default();
+        names.add_service(service);
+        let body = names.apply(&body);
         let gap = if body.is_empty() { "" } else { "\n" };
         text += &format!("{application}{name}  {facts}\n{body}{gap}");
     }

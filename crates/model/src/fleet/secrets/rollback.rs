@@ -45,6 +45,19 @@ impl Rollout {
 }
 
 impl Service {
+    /// The secrets that have changed on their own since `release` last ran.
+    #[must_use]
+    pub fn secrets_set_since(&self, release: &Release) -> BTreeSet<&str> {
+        let completed =
+            self.rollouts().values().rev().filter(|it| it.outcome() == Some(&Outcome::Completed));
+        let later = completed
+            .take_while(|it| it.target.as_ref().is_none_or(|target| target.id != release.id));
+        later
+            .filter(|it| it.kind == RolloutKind::Restart)
+            .flat_map(|it| it.changed_secrets())
+            .collect()
+    }
+
     /// The secrets that have changed together with the code since `release` last completed.
     #[must_use]
     pub fn secrets_changed_since(&self, release: &Release) -> BTreeSet<&str> {

@@ -86,6 +86,7 @@ fn search<'a>(
             .as_ref()
             .is_some_and(|provenance| is_same_revision(&provenance.git_rev, query))
             || rollout.target.as_ref().is_some_and(|target| is_source(target, query))
+            || lookup::is_rollout(rollout, query)
     };
     let mut ids: Vec<&String> =
         requested.clone().filter(is_labelled).flat_map(|it| &it.target).map(|it| &it.id).collect();
