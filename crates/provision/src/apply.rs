@@ -22,7 +22,7 @@ use crate::{
     incomplete, join,
     local::{CERTIFICATE_DAYS, RecordedHost},
     options::Setup,
-    plan::{HostPlan, summary},
+    plan::{Edit, summary},
     record::{
         Origin,
         files::{TLS_DIR, install_system_files},
@@ -105,9 +105,8 @@ impl Change {
             session.progress(&summary::installing(host));
             install_prerequisites(session, host)?;
         }
-        if starts_agents {
-            edits::check(session, edits)?;
-        }
+        let unchecked = edits.iter().filter(|it| starts_agents || !it.setup.accounts.is_empty());
+        edits::check(session, unchecked)?;
         // Caddy goes first: if it rejects a site, no host waits for its health checks.
         let mut features = BTreeSet::new();
         for front in &plan.fronts {
@@ -181,16 +180,16 @@ impl Change {
 }
 
 /// Installs what the agent needs to check a configuration. None of it affects a running agent.
-fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failure> {
+fn install_prerequisites(session: &Session, plan: &Edit) -> Result<(), Failure> {
     let host = &plan.host;
-    if plan.installs_runc {
+    if plan.setup.installs_runc {
         let next =
             "install runc there yourself, or omit `--install` if you deploy no container images";
         packages::install(session, host, &["runc"]).map_err(|error| error.or_next(next))?;
     }
     let mut requests = Vec::from_iter(host.needs_programs().then_some(Request::InstallPrograms));
-    requests.extend(plan.accounts.iter().map(|account| Request::AddAccount(account)));
-    requests.extend(install_system_files(&plan.system_files));
+    requests.extend(plan.setup.accounts.iter().map(|account| Request::AddAccount(account)));
+    requests.extend(install_system_files(&plan.setup.system_files));
     if !requests.is_empty() {
         session.run(&host.ssh, "install", &requests)?;
     }
@@ -202,7 +201,7 @@ fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failu
     Ok(())
 }
 
-fn recorded_host(session: &Session, plan: &HostPlan) -> RecordedHost {
+fn recorded_host(session: &Session, plan: &Edit) -> RecordedHost {
     let name = plan.host.name();
     let address = plan.settings.agent.advertise;
     // Keep a recorded address even if the agent now listens on all interfaces: the user may have
@@ -224,8 +223,8 @@ fn recorded_host(session: &Session, plan: &HostPlan) -> RecordedHost {
 /// Records the services that this run adds to the named hosts. Once their files are written, a
 /// resumed run could not tell those from a service whose grant was revoked, or that a host has
 /// declared by itself.
-fn record_grants(session: &mut Session, plans: &[HostPlan], args: &Setup) -> Result<(), Failure> {
-    for HostPlan { host, settings, .. } in
+fn record_grants(session: &mut Session, plans: &[Edit], args: &Setup) -> Result<(), Failure> {
+    for Edit { host, settings, .. } in
         plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh))
     {
         let known = host.facts.files.services();

@@ -7,15 +7,12 @@ use model::HostId;
 
 use crate::{
     Session,
-    apply::{
-        edits::{self, Edit},
-        programs::Programs,
-    },
+    apply::{edits, programs::Programs},
     check, collect_all,
     import::store::Transaction,
     inspect::{Inspection, facts::Host},
     options::{Setup, SshArgs},
-    plan::{Findings, HostPlan, Plan, Planner, https::Front},
+    plan::{Edit, Findings, Plan, Planner, https::Front},
     record::{FleetRecord, files::INVENTORY_FILE, view},
 };
 
@@ -83,7 +80,8 @@ impl Change {
         planner.members.iter_mut().for_each(|all| all.retain(|(name, _)| !leaving.contains(name)));
         planner.transaction.record.retain_hosts(|name| !leaving.contains(name));
         let change = planner.into_change(session).await?;
-        edits::check(session, &change.edits)?;
+        // An agent rejects a missing account, so those drafts are checked once it exists.
+        edits::check(session, change.edits.iter().filter(|it| it.setup.accounts.is_empty()))?;
         Ok(change)
     }
 
@@ -159,6 +157,6 @@ impl Planner {
                 session.warn("only the rules of ufw were changed, and they stay");
             }
         })?;
-        Ok(Change { edits: plan.hosts.iter().map(HostPlan::edit).collect(), planner: self, plan })
+        Ok(Change { edits: plan.hosts.clone(), planner: self, plan })
     }
 }

@@ -31,7 +31,7 @@ pub(crate) async fn run(session: &Session, planner: &mut Planner) -> Result<Plan
     let comparison = comparison.transpose()?;
 
     survey::check_jump_host(session, &draft.hosts).await?;
-    let host_warnings = draft.hosts.iter().map(|it| (&it.host, &it.warnings));
+    let host_warnings = draft.hosts.iter().map(|it| (&it.host, &it.setup.warnings));
     for (host, warnings) in
         host_warnings.chain(draft.fronts.iter().map(|it| (&it.host, &it.warnings)))
     {
@@ -43,7 +43,7 @@ pub(crate) async fn run(session: &Session, planner: &mut Planner) -> Result<Plan
 
     draft.warnings_to_confirm.iter().for_each(|warning| session.warn(warning));
     let borrows_account = args.user.is_none()
-        && draft.hosts.iter().any(|it| it.borrows_account && it.copied_from.is_none());
+        && draft.hosts.iter().any(|it| it.setup.borrows_account && it.setup.copied_from.is_none());
     if !args.ssh.dry_run && (borrows_account || !draft.warnings_to_confirm.is_empty()) {
         session.confirm(if args.hosts.is_empty() {
             "change the hosts"
@@ -66,7 +66,7 @@ pub(crate) async fn run(session: &Session, planner: &mut Planner) -> Result<Plan
     // Skip the port test in a dry run that would open ports: they are still closed, so the test
     // would fail.
     let would_open = draft.hosts.iter().any(|host| firewalls::will_open_ports(args, host))
-        && draft.hosts.iter().all(|host| host.forbidden_ports.is_empty());
+        && draft.hosts.iter().all(|host| host.setup.forbidden_ports.is_empty());
     if !(args.ssh.dry_run && would_open) {
         for front in &draft.fronts {
             ports::check(session, &args.https, front, &planner.status, &mut planner.findings)?;

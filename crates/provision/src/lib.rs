@@ -28,7 +28,7 @@ mod ssh;
 mod tests;
 
 pub use self::{
-    apply::{certificates, edits::Edit, programs, reload},
+    apply::{certificates, programs, reload},
     change::{Change, Scope},
     check::departure::check_departure,
     commands::{export::export, recover, replace_ca, setup},
@@ -40,7 +40,7 @@ pub use self::{
         network::resolve,
     },
     local::saved_fleets,
-    plan::summary::Summary,
+    plan::{Edit, summary::Summary},
     record::files,
     session::{Frontend, Meter, Session, cluster, limits},
     ssh::{HostError, Report, request::Request},

@@ -7,6 +7,7 @@
 mod addresses;
 mod checks;
 mod data;
+pub(crate) mod edit;
 mod fronts;
 pub(crate) mod https;
 mod openings;
@@ -24,23 +25,20 @@ use std::{
 };
 
 use api::{Failure, v1::StatusResponse};
-use config::Settings;
 use model::{HostId, ServiceName};
 
 pub(crate) use self::addresses::Route;
-use self::https::Front;
+pub use self::edit::Edit;
+use self::{edit::HostSetup, https::Front};
 use crate::{
-    apply::{
-        edits::{self, Edit},
-        programs::{self, Programs},
-    },
+    apply::programs::{self, Programs},
     collect_all,
     edit::{
         fleet_file::{FleetFile, settings},
         site_request::SiteRequest,
     },
     import::store::Transaction,
-    inspect::{facts::Host, firewall::Opening},
+    inspect::facts::Host,
     join,
     local::Record,
     options::Setup,
@@ -54,17 +52,10 @@ use crate::{
 /// Names and agent addresses.
 pub(crate) type Inventory = [(HostId, SocketAddr)];
 
-/// How a running agent picks up its changed files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refresh {
-    Reload,
-    Restart,
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) record: FleetRecord,
-    pub(crate) hosts: Vec<HostPlan>,
+    pub(crate) hosts: Vec<Edit>,
     pub(crate) fronts: Vec<Front>,
     /// Every service already has a release.
     pub(crate) is_deployed: bool,
@@ -101,41 +92,6 @@ pub(crate) struct Findings {
     pub(crate) has_opened_ports: bool,
     /// The summary's lines about what the fleet has, and the fleet file lacks.
     pub(crate) kept: Vec<String>,
-}
-
-#[derive(Debug)]
-pub(crate) struct HostPlan {
-    pub(crate) host: Host,
-    /// The host's configuration after the changes.
-    pub(crate) after: ConfigFiles,
-    pub(crate) settings: Settings,
-    pub(crate) system_files: Vec<(&'static str, &'static str)>,
-    pub(crate) accounts: BTreeSet<String>,
-    pub(crate) installs_runc: bool,
-    /// The rules that its firewall lacks.
-    pub(crate) openings: Vec<Opening>,
-    /// The needed ports that a rule of its firewall denies.
-    pub(crate) forbidden_ports: BTreeSet<u16>,
-    /// A service that this run adds gets an account that `setup` has not created.
-    pub(crate) borrows_account: bool,
-    /// The files of `after` that differ, in the order in which they are written.
-    pub(crate) files: Vec<(String, String)>,
-    pub(crate) removed: Vec<String>,
-    /// The host from which the shared files are copied.
-    pub(crate) copied_from: Option<HostId>,
-    pub(crate) refresh: Option<Refresh>,
-    pub(crate) warnings: Vec<String>,
-}
-
-impl HostPlan {
-    pub(crate) fn edit(&self) -> Edit {
-        Edit {
-            host: self.host.clone(),
-            after: self.after.clone(),
-            settings: self.settings.clone(),
-            needs_restart: self.refresh == Some(Refresh::Restart),
-        }
-    }
 }
 
 /// The facts from which a plan is made.
@@ -226,7 +182,7 @@ impl Planner {
         self.check_unset(&hosts)?;
         // Unlike the other flags, these can change any key.
         if self.file.is_some() || !self.args.unset.is_empty() {
-            for HostPlan { host, after, .. } in hosts.iter().filter(|it| !it.host.is_new()) {
+            for Edit { host, after, .. } in hosts.iter().filter(|it| !it.host.is_new()) {
                 Edit::new(host.clone(), after.clone(), self.own_name.as_deref())?;
             }
         }
@@ -244,8 +200,10 @@ impl Planner {
             hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
         let fronts = self.plan_fronts(&record, &hosts)?;
         for host in &mut hosts {
-            (host.openings, host.forbidden_ports) = self.openings(host, &inventory, &fronts);
-            host.warnings.extend(self.port_warnings(host, &fronts));
+            (host.setup.openings, host.setup.forbidden_ports) =
+                self.openings(host, &inventory, &fronts);
+            let warnings = self.port_warnings(host, &fronts);
+            host.setup.warnings.extend(warnings);
         }
         let networks = hosts
             .iter()
@@ -255,7 +213,7 @@ impl Planner {
             .chain(self.empty_folder_warnings(&hosts))
             .chain(self.sites.iter().flat_map(|it| it.warnings.clone()))
             .chain(self.site_losses(&fronts))
-            .chain(edits::interruptions(&hosts.iter().map(HostPlan::edit).collect::<Vec<_>>()))
+            .chain(edit::interruptions(&hosts))
             .collect();
         Ok(Plan {
             record,
@@ -280,12 +238,12 @@ impl Planner {
     }
 
     /// Refuses an `--unset` that does not remove its key, or that removes a whole service.
-    fn check_unset(&self, plans: &[HostPlan]) -> Result<(), Failure> {
+    fn check_unset(&self, plans: &[Edit]) -> Result<(), Failure> {
         for key in &self.args.unset {
             let has_key = |files: &ConfigFiles| {
                 files.keys().keys().any(|it| format!("{it}.").starts_with(&format!("{key}.")))
             };
-            for HostPlan { host, after, .. } in plans {
+            for Edit { host, after, .. } in plans {
                 if let Some(file) = after.0.keys().find(|file| has_key(&after.only(file))) {
                     let next = "change a file of your own with `deployinator hosts configure FILE`; the others are needed as they are";
                     return Err(host.refusal(&format!("{key} is set in {file}"), next));
@@ -366,7 +324,7 @@ impl Planner {
         draft: Draft<'_>,
         record: &FleetRecord,
         inventory: &Inventory,
-    ) -> Result<HostPlan, Failure> {
+    ) -> Result<Edit, Failure> {
         let after = draft.files(record);
         let Draft { host, address, copied_from, warnings, .. } = draft;
         let before = &host.facts.files;
@@ -385,42 +343,22 @@ impl Planner {
         // Until the cluster has formed, a reload cannot remove a host from the agent's list, so
         // restart the agent instead.
         let needs_restart = !self.local.formed || before.needs_restart(&after);
-        let removed: Vec<_> =
-            before.0.keys().filter(|name| !after.0.contains_key(*name)).cloned().collect();
-        let mut files: Vec<_> = after
-            .0
-            .clone()
-            .into_iter()
-            .filter(|(name, text)| before.0.get(name) != Some(text))
-            .collect();
-        files.sort_by_key(|(name, _)| name == HOST_FILE);
-        let refresh = if needs_restart { Refresh::Restart } else { Refresh::Reload };
-        let refresh =
-            (host.facts.is_running && !(files.is_empty() && removed.is_empty())).then_some(refresh);
-        let system_files = host.missing_system_files();
         let accepts_images = matches!(settings.store, config::Store::Directory { .. })
             && !settings.services.is_empty();
         let lacks_runc = !host.facts.has_runc && !self.findings.without_runc.contains(&host.name());
         let installs_runc = self.args.https.install && accepts_images && lacks_runc;
         let borrows_account = checks::added_services(host, &settings)
             .any(|(_, it)| checks::borrowed_account(host, it).is_some());
-        let host = host.clone();
-        Ok(HostPlan {
-            host,
-            after,
-            settings,
-            openings: Vec::new(),
-            forbidden_ports: BTreeSet::new(),
-            borrows_account,
-            system_files,
+        let setup = HostSetup {
+            system_files: host.missing_system_files(),
             accounts,
             installs_runc,
-            files,
-            removed,
+            borrows_account,
             copied_from,
-            refresh,
             warnings,
-        })
+            ..HostSetup::default()
+        };
+        Ok(Edit { host: host.clone(), after, settings, needs_restart, setup })
     }
 
     /// Starts a new host's record. With flags, it is a copy of the oldest host's, which is returned.
@@ -465,9 +403,9 @@ impl Planner {
     }
 
     /// Says which services the new hosts get, if the existing ones run different sets.
-    fn inherited_services_warning(&self, plans: &[HostPlan]) -> Option<String> {
+    fn inherited_services_warning(&self, plans: &[Edit]) -> Option<String> {
         let (new, existing): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.host.is_new());
-        let services = |plan: &HostPlan| plan.host.facts.files.services();
+        let services = |plan: &Edit| plan.host.facts.files.services();
         let oldest = existing.first().filter(|_| !self.args.only && self.file.is_none())?;
         let other = existing.iter().find(|plan| services(plan) != services(oldest))?;
         let copied = join(new.first()?.settings.services.keys());

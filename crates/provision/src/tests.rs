@@ -10,7 +10,10 @@ use api::{Exit, Operation, fake::OperatorRequest};
 use self::world::{Snapshot, World};
 use crate::{
     inspect::caddy::SITES_DIR,
-    record::{FleetRecord, files::CONFIG_DIR},
+    record::{
+        FleetRecord,
+        files::{CONFIG_DIR, TLS_DIR},
+    },
     session::limits,
 };
 
@@ -201,6 +204,49 @@ async fn update_of_a_restored_front_host_converges() {
         world.machines.borrow_mut()[1] = snapshot.machines[1].clone();
         world.command("export").await.unwrap();
         world.cut_and_repeat("setup", &[0], &expected).await;
+    }
+}
+
+#[tokio::test]
+async fn restored_host_gets_the_account_of_a_service_that_it_has_missed() {
+    let (world, _) = fleet().await;
+    let before = world.snapshot().machines.remove(1);
+    world.command("setup --file ~/worker.toml --yes").await.unwrap();
+    world.machines.borrow_mut()[1] = before;
+
+    world.command("remove-person eve").await.unwrap();
+    assert!(world.state().contains_key("h2 loaded 40-service-worker.toml"));
+}
+
+#[tokio::test]
+async fn hosts_trust_each_other_throughout_a_new_ca() {
+    for budget in 1.. {
+        let world = World::new(2).await;
+        world.command("setup h1 h2 --service web").await.unwrap();
+        let read = |name: &str| -> Vec<String> {
+            let path = format!("{TLS_DIR}/{name}");
+            world.machines.borrow().iter().map(|it| it.disk[&path].clone()).collect()
+        };
+        let old_ca = read("ca.crt").remove(0);
+        let old_certificates = read("tls.crt");
+        let settings = world.state();
+
+        world.budget.set(budget);
+        let result = world.command("replace-ca").await;
+        world.budget.set(usize::MAX);
+        let new_ca = fs::read_to_string(world.folder().join("ca/ca.crt")).unwrap();
+        assert_ne!(new_ca, old_ca);
+        for certificate in read("tls.crt") {
+            let issuer = if old_certificates.contains(&certificate) { &old_ca } else { &new_ca };
+            assert!(read("ca.crt").iter().all(|it| it.contains(issuer.trim())), "cut at {budget}");
+        }
+
+        world.command("replace-ca").await.unwrap();
+        assert!(read("ca.crt").iter().all(|it| it.trim() == new_ca.trim()), "cut at {budget}");
+        world.assert_state(&settings, "a new CA");
+        if result.is_ok() {
+            break;
+        }
     }
 }
 

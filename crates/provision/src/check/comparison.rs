@@ -68,9 +68,14 @@ pub(crate) fn compare(
     }
 
     let mut lines = view::describe(&differences);
-    lines.extend(
-        plan.hosts.iter().filter_map(summary::activating).map(|it| format!("this includes {it}")),
-    );
+    for edit in plan.hosts.iter().filter(|it| it.is_change() || !it.host.facts.is_running) {
+        let action = if edit.host.facts.is_running {
+            summary::refreshing(edit)
+        } else {
+            "starting the agent"
+        };
+        lines.push(format!("this includes {}: {action}", edit.host.name()));
+    }
     lines.extend(
         plan.fronts
             .iter()

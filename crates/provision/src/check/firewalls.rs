@@ -13,34 +13,35 @@ use crate::{
     },
     join,
     options::Setup,
-    plan::{Findings, HostPlan, Plan, Route, https::CADDY_PORTS},
+    plan::{Edit, Findings, Plan, Route, https::CADDY_PORTS},
     resolve,
 };
 
-fn kind(plan: &HostPlan) -> Option<Kind> {
+fn kind(plan: &Edit) -> Option<Kind> {
     plan.host.facts.firewall.as_ref().map(|firewall| firewall.kind)
 }
 
 /// Whether this run adds the rules that the host lacks.
-pub(crate) fn will_open_ports(args: &Setup, plan: &HostPlan) -> bool {
-    args.open_ports && kind(plan) == Some(Kind::Ufw) && !plan.openings.is_empty()
+pub(crate) fn will_open_ports(args: &Setup, plan: &Edit) -> bool {
+    args.open_ports && kind(plan) == Some(Kind::Ufw) && !plan.setup.openings.is_empty()
 }
 
-pub(crate) fn commands(plan: &HostPlan) -> Vec<String> {
+pub(crate) fn commands(plan: &Edit) -> Vec<String> {
     kind(plan)
         .into_iter()
-        .flat_map(|kind| plan.openings.iter().flat_map(move |it| it.commands(kind)))
+        .flat_map(|kind| plan.setup.openings.iter().flat_map(move |it| it.commands(kind)))
         .collect()
 }
 
 /// The needed ports that the host's firewall will not admit.
-fn closed_ports(args: &Setup, plan: &HostPlan) -> BTreeSet<u16> {
+fn closed_ports(args: &Setup, plan: &Edit) -> BTreeSet<u16> {
     let missing = plan
+        .setup
         .openings
         .iter()
         .filter(|_| !will_open_ports(args, plan))
         .flat_map(|opening| &opening.ports);
-    missing.chain(&plan.forbidden_ports).copied().collect()
+    missing.chain(&plan.setup.forbidden_ports).copied().collect()
 }
 
 /// Prints the rules that the user must change. Fails if a test shows that the run cannot succeed
@@ -57,7 +58,7 @@ pub(crate) async fn check(
     for host in &plan.hosts {
         let Some(kind) = kind(host) else { continue };
         let name = host.host.name();
-        if !host.openings.is_empty() && !will_open_ports(args, host) {
+        if !host.setup.openings.is_empty() && !will_open_ports(args, host) {
             lines.push(format!(
                 "{name}: {kind} lacks these rules:\n    {}",
                 commands(host).join("\n    ")
@@ -69,10 +70,10 @@ pub(crate) async fn check(
                 Kind::Firewalld => "add the rules for firewalld as root",
             });
         }
-        if !host.forbidden_ports.is_empty() {
+        if !host.setup.forbidden_ports.is_empty() {
             lines.push(format!(
                 "{name}: a rule of {kind} denies port {}, which the fleet needs",
-                join(&host.forbidden_ports)
+                join(&host.setup.forbidden_ports)
             ));
             remedies.insert("remove or narrow the rule that denies it, which `ufw status numbered` lists; then repeat this command");
         }
@@ -95,7 +96,7 @@ pub(crate) async fn check(
 async fn is_blocked(
     session: &Session,
     plan: &Plan,
-    host: &HostPlan,
+    host: &Edit,
     closed: &BTreeSet<u16>,
     findings: &Findings,
 ) -> Result<bool, Failure> {
@@ -142,7 +143,7 @@ pub(crate) async fn check_visitors(session: &Session, args: &Setup, plan: &Plan)
         let sites = fronts.flat_map(|front| &front.sites).filter(|site| site.is_requested);
         let is_reported = |port: &u16| {
             let is_pending =
-                args.ssh.dry_run && host.openings.iter().any(|it| it.ports.contains(port));
+                args.ssh.dry_run && host.setup.openings.iter().any(|it| it.ports.contains(port));
             is_pending || closed_ports(args, host).contains(port)
         };
         for domain in sites.flat_map(|site| &site.site.domains) {
@@ -172,8 +173,13 @@ pub(crate) fn open(
             session.progress(&format!("{}: {command}", host.host.name()));
         }
         findings.has_opened_ports = true;
-        let rules: Vec<_> =
-            host.openings.iter().flat_map(Opening::ufw_rules).map(Request::AllowInUfw).collect();
+        let rules: Vec<_> = host
+            .setup
+            .openings
+            .iter()
+            .flat_map(Opening::ufw_rules)
+            .map(Request::AllowInUfw)
+            .collect();
         session.run(&host.host.ssh, "add rules to ufw", &rules)?;
     }
     Ok(())

@@ -6,7 +6,7 @@ use model::{ReleaseId, ServiceName, fleet::since};
 use crate::{
     Session, collect_all,
     options::Setup,
-    plan::{Findings, HostPlan, Plan},
+    plan::{Edit, Findings, Plan},
 };
 
 /// Fails unless every named host can run its services, and every site has a front host.
@@ -17,7 +17,7 @@ pub(crate) async fn check(
     findings: &Findings,
 ) -> Result<(), Failure> {
     let status = session.client.status(None).await?;
-    let named: Vec<&HostPlan> =
+    let named: Vec<&Edit> =
         plan.hosts.iter().filter(|it| args.hosts.contains(&it.host.ssh)).collect();
     let mut gaps: Vec<Failure> =
         plan.without_front.iter().map(|name| without_front(plan, name)).collect();
@@ -64,7 +64,7 @@ fn without_grant(host: &str, service: &str) -> Failure {
     Failure::failed(format!("{host} has no grant for the secrets of {service}"), &next)
 }
 
-fn without_runc(plan: &HostPlan, status: &StatusResponse, findings: &Findings) -> Option<Failure> {
+fn without_runc(plan: &Edit, status: &StatusResponse, findings: &Findings) -> Option<Failure> {
     let host = &plan.host;
     let is_image = |name: &&ServiceName| {
         let release = status.service(name.as_str()).and_then(|it| it.completed.as_ref());
@@ -75,7 +75,7 @@ fn without_runc(plan: &HostPlan, status: &StatusResponse, findings: &Findings) -
         .services
         .keys()
         .find(is_image)
-        .filter(|_| !host.facts.has_runc && !plan.installs_runc)?;
+        .filter(|_| !host.facts.has_runc && !plan.setup.installs_runc)?;
     let next = match findings.without_runc.contains(&host.name()) {
         true => format!("install runc on {}, as the warning above says", host.name()),
         false => "run the same command with `--install`".to_owned(),

@@ -10,13 +10,13 @@ use crate::{
     collect_all,
     inspect::network::{accepts, is_name_reachable},
     options::Setup,
-    plan::{Findings, HostPlan, Plan, Route, https::Front},
+    plan::{Edit, Findings, Plan, Route, https::Front},
 };
 
 /// Whether a new fleet must stay on IPv6, at which SSH arrives, because its hosts cannot reach each
 /// other by IPv4.
-pub(crate) fn needs_ipv6(session: &Session, plans: &[HostPlan]) -> Result<bool, Failure> {
-    let is_switched = |HostPlan { host, settings, .. }: &HostPlan| {
+pub(crate) fn needs_ipv6(session: &Session, plans: &[Edit]) -> Result<bool, Failure> {
+    let is_switched = |Edit { host, settings, .. }: &Edit| {
         host.is_new()
             && host.requested_address.is_none()
             && host.facts.ssh_address != Some(settings.agent.advertise.ip())
@@ -36,7 +36,7 @@ pub(crate) fn needs_ipv6(session: &Session, plans: &[HostPlan]) -> Result<bool, 
 
 /// The addresses that test whether a host is reachable. They include the SSH port, because a
 /// firewall may still block the agent's port, but rarely blocks SSH.
-fn test_addresses(plan: &HostPlan) -> Vec<SocketAddr> {
+fn test_addresses(plan: &Edit) -> Vec<SocketAddr> {
     let agent = plan.settings.agent.advertise;
     plan.host
         .facts
@@ -48,7 +48,7 @@ fn test_addresses(plan: &HostPlan) -> Vec<SocketAddr> {
 }
 
 /// How this machine will reach the host's agent.
-pub(crate) async fn route(session: &Session, plan: &HostPlan) -> Route {
+pub(crate) async fn route(session: &Session, plan: &Edit) -> Route {
     let host = &plan.host;
     let agent = plan.settings.agent.advertise;
     let differs = host.is_new() && host.facts.ssh_address.is_some_and(|ip| ip != agent.ip());
@@ -80,7 +80,7 @@ fn has_tunnel(session: &Session) -> bool {
         || session.local.saved_fleet().is_ok_and(|saved| !saved.agents.iter().all(is_recorded))
 }
 
-pub(crate) async fn reaches_an_agent(session: &Session, plans: &[HostPlan]) -> bool {
+pub(crate) async fn reaches_an_agent(session: &Session, plans: &[Edit]) -> bool {
     for plan in plans {
         if is_name_reachable(
             &session.agent_hostname(&plan.host, &plan.settings),
@@ -96,7 +96,7 @@ pub(crate) async fn reaches_an_agent(session: &Session, plans: &[HostPlan]) -> b
 
 /// Refuses a new fleet whose agents this machine could not reach, because only SSH gets through its
 /// jump host.
-pub(crate) async fn check_jump_host(session: &Session, plans: &[HostPlan]) -> Result<(), Failure> {
+pub(crate) async fn check_jump_host(session: &Session, plans: &[Edit]) -> Result<(), Failure> {
     let is_new = session.local.record.hosts.is_empty() && session.extra_agents.is_empty();
     let Some(first) = plans.first().filter(|_| is_new) else { return Ok(()) };
     if !plans.iter().all(|plan| session.ssh.uses_proxy(&plan.host.ssh))
@@ -124,10 +124,10 @@ pub(crate) fn check_packages(
     plan: &Plan,
     findings: &mut Findings,
 ) -> Result<(), Failure> {
-    let checked = plan.hosts.iter().map(|HostPlan { host, installs_runc, .. }| {
+    let checked = plan.hosts.iter().map(|Edit { host, setup, .. }| {
         let front = plan.fronts.iter().find(|front| front.host.name() == host.name());
         let mut names = front.map(Front::packages).unwrap_or_default();
-        names.extend(installs_runc.then_some("runc"));
+        names.extend(setup.installs_runc.then_some("runc"));
         if names.is_empty() {
             return Ok(());
         }
@@ -158,9 +158,9 @@ pub(crate) fn check_packages(
 pub(crate) fn missing_files(
     session: &Session,
     args: &Setup,
-    plans: &[HostPlan],
+    plans: &[Edit],
 ) -> Result<Vec<String>, Failure> {
-    let find = |plan: &HostPlan, paths: &BTreeSet<String>| -> Result<BTreeSet<String>, Failure> {
+    let find = |plan: &Edit, paths: &BTreeSet<String>| -> Result<BTreeSet<String>, Failure> {
         if paths.is_empty() {
             return Ok(BTreeSet::new());
         }

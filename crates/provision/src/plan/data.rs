@@ -3,10 +3,10 @@
 use api::v1::ServiceStatus;
 use model::{HostId, Release, ServiceName};
 
-use super::{HostPlan, Planner, checks::added_services};
+use super::{Edit, Planner, checks::added_services};
 
 impl Planner {
-    pub(super) fn empty_folder_warnings(&self, plans: &[HostPlan]) -> Vec<String> {
+    pub(super) fn empty_folder_warnings(&self, plans: &[Edit]) -> Vec<String> {
         let mut warnings = Vec::new();
         for (host, name, status) in self.additions(plans) {
             if status.data_host.is_none()
@@ -22,7 +22,7 @@ impl Planner {
         warnings
     }
 
-    pub(super) fn standby_notes(&self, plans: &[HostPlan]) -> Vec<String> {
+    pub(super) fn standby_notes(&self, plans: &[Edit]) -> Vec<String> {
         let mut notes = Vec::new();
         for (host, name, status) in self.additions(plans) {
             let Some(owner) = status.data_host.as_ref().filter(|it| *it != host.as_str()) else {
@@ -44,7 +44,7 @@ impl Planner {
     /// The existing services that this run adds to each host.
     fn additions<'a>(
         &'a self,
-        plans: &'a [HostPlan],
+        plans: &'a [Edit],
     ) -> impl Iterator<Item = (HostId, &'a ServiceName, &'a ServiceStatus)> {
         plans.iter().flat_map(|plan| {
             added_services(&plan.host, &plan.settings).filter_map(|(name, _)| {

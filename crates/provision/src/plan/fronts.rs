@@ -7,7 +7,7 @@ use config::Service;
 use model::{HostId, ServiceName};
 
 use super::{
-    Host, HostPlan, Planner,
+    Edit, Host, Planner,
     https::{Backend, Front, FrontSite, HTTP_PORT, Peer, preflight},
     ports::check_of,
     sites::FRONT_LIMIT,
@@ -21,7 +21,7 @@ impl Planner {
     pub(super) fn plan_fronts(
         &self,
         record: &FleetRecord,
-        plans: &[HostPlan],
+        plans: &[Edit],
     ) -> Result<Vec<Front>, Failure> {
         let mut fronts = Vec::new();
         for host in &self.hosts {
@@ -132,7 +132,7 @@ impl Planner {
         })
     }
 
-    fn plan_site(&self, site: &SiteRecord, front: &HostId, plans: &[HostPlan]) -> FrontSite {
+    fn plan_site(&self, site: &SiteRecord, front: &HostId, plans: &[Edit]) -> FrontSite {
         let name = &site.options.service;
         let backends: Vec<Backend> =
             plans.iter().filter_map(|plan| self.backend(name, plan)).collect();
@@ -153,7 +153,7 @@ impl Planner {
     fn backend(
         &self,
         name: &ServiceName,
-        HostPlan { host, settings, after, .. }: &HostPlan,
+        Edit { host, settings, after, .. }: &Edit,
     ) -> Option<Backend> {
         let served = self.served_ports(name);
         let service = settings.services.get(name)?;
@@ -199,12 +199,12 @@ impl Planner {
 }
 
 /// The hosts to which `front` forwards the site's ACME challenges.
-fn peers(site: &SiteRecord, front: &HostId, plans: &[HostPlan]) -> Vec<Peer> {
+fn peers(site: &SiteRecord, front: &HostId, plans: &[Edit]) -> Vec<Peer> {
     if !site.options.forwards_challenges {
         return Vec::new();
     }
     let is_peer = |name: HostId| name != *front && site.fronts.contains(&name);
-    let peer = |HostPlan { host, settings, .. }: &HostPlan| Peer {
+    let peer = |Edit { host, settings, .. }: &Edit| Peer {
         host: host.name(),
         address: SocketAddr::new(settings.agent.advertise.ip(), HTTP_PORT),
         ssh: host.ssh.clone(),

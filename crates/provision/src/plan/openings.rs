@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    HostPlan, Inventory, Planner, Route,
+    Edit, Inventory, Planner, Route,
     https::{Backend, CADDY_PORTS, Front, FrontSite, HTTP_PORT},
 };
 use crate::{
@@ -30,7 +30,7 @@ impl Planner {
     /// The rules to add on one host, and the needed ports that a rule of the user denies.
     pub(super) fn openings(
         &self,
-        plan: &HostPlan,
+        plan: &Edit,
         inventory: &Inventory,
         fronts: &[Front],
     ) -> (Vec<Opening>, BTreeSet<u16>) {
@@ -66,7 +66,7 @@ impl Planner {
     /// the user has limited it or uses a tunnel.
     fn agent_connections<'a>(
         &self,
-        plan: &'a HostPlan,
+        plan: &'a Edit,
         firewall: &Firewall,
         inventory: &Inventory,
     ) -> Vec<RequiredConnection<'a>> {
@@ -93,7 +93,7 @@ impl Planner {
 
     /// Warns of service ports that let visitors bypass Caddy, or that the firewall closes. Covers
     /// only the services that this run adds to the host or gives a domain.
-    pub(super) fn port_warnings(&self, plan: &HostPlan, fronts: &[Front]) -> BTreeSet<String> {
+    pub(super) fn port_warnings(&self, plan: &Edit, fronts: &[Front]) -> BTreeSet<String> {
         let facts = &plan.host.facts;
         let mut warnings = BTreeSet::new();
         for (_, site, backend) in
@@ -139,7 +139,7 @@ impl Planner {
 }
 
 fn site_connections<'a>(
-    plan: &'a HostPlan,
+    plan: &'a Edit,
     inventory: &Inventory,
     fronts: &[Front],
 ) -> Vec<RequiredConnection<'a>> {
@@ -173,7 +173,7 @@ fn site_connections<'a>(
 
 /// The sites for which this host is a backend.
 fn sites_of<'a>(
-    plan: &HostPlan,
+    plan: &Edit,
     fronts: &'a [Front],
 ) -> impl Iterator<Item = (&'a Front, &'a FrontSite, &'a Backend)> {
     let name = plan.host.name();
@@ -185,7 +185,7 @@ fn sites_of<'a>(
 
 /// The host's address at which visitors arrive. Behind NAT, that is the private address at which
 /// SSH arrives too, unless SSH comes through a VPN.
-fn public_address(plan: &HostPlan) -> IpAddr {
+fn public_address(plan: &Edit) -> IpAddr {
     let facts = &plan.host.facts;
     let behind_nat = facts.ipv4_address().filter(|ip| !is_shared(*ip));
     facts

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::Failure;
 use model::{Policy, ServiceName, fleet::since};
 
-use super::{HostPlan, Planner};
+use super::{Edit, Planner};
 use crate::inspect::facts::version_number;
 
 /// Whether an agent with this `--version` knows `beside_fallback` and `after_canary`.
@@ -30,10 +30,7 @@ impl Planner {
     }
 
     /// New sites, new workers, and the services of `--fast`.
-    pub(super) fn fast_services(
-        &self,
-        plans: &[HostPlan],
-    ) -> Result<BTreeSet<ServiceName>, Failure> {
+    pub(super) fn fast_services(&self, plans: &[Edit]) -> Result<BTreeSet<ServiceName>, Failure> {
         let services = || plans.iter().flat_map(|plan| &plan.settings.services);
         let refuse = |text: String, next| Err(Failure::rejected(text, next));
         if self.args.fast {
@@ -58,7 +55,7 @@ impl Planner {
     }
 
     /// The new sites and workers that have no policy of their own.
-    pub(super) fn new_services(&self, plans: &[HostPlan]) -> BTreeSet<ServiceName> {
+    pub(super) fn new_services(&self, plans: &[Edit]) -> BTreeSet<ServiceName> {
         if !self.has_level_5() {
             return BTreeSet::new();
         }

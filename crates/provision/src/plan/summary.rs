@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::ServiceName;
 
-use super::{HostPlan, Plan, Refresh, https::Front};
+use super::{Edit, Plan, https::Front};
 use crate::{
     check::firewalls,
     inspect::caddy::{CADDYFILE, SITES_DIR},
@@ -99,41 +99,43 @@ fn caddy_steps(front: &Front) -> Vec<String> {
     steps
 }
 
-fn steps(plan: &HostPlan) -> Vec<String> {
+fn steps(plan: &Edit) -> Vec<String> {
     let mut steps = Vec::new();
     if plan.host.needs_programs() {
         steps.push("install the programs in /usr/local/bin".to_owned());
     }
-    steps.extend(plan.installs_runc.then(|| "install the package runc".to_owned()));
-    steps.extend(plan.accounts.iter().map(|account| format!("create the account {account}")));
-    steps.extend(plan.system_files.iter().map(|(path, _)| format!("write {path}")));
+    steps.extend(plan.setup.installs_runc.then(|| "install the package runc".to_owned()));
+    steps.extend(plan.setup.accounts.iter().map(|account| format!("create the account {account}")));
+    steps.extend(plan.setup.system_files.iter().map(|(path, _)| format!("write {path}")));
     if plan.host.is_new() {
         steps.push(format!("create its key, and install its certificate in {CONFIG_DIR}/tls"));
     }
-    steps.extend(plan.copied_from.iter().map(|host| format!("use the configuration of {host}")));
+    steps.extend(
+        plan.setup.copied_from.iter().map(|host| format!("use the configuration of {host}")),
+    );
     if plan.host.is_new() {
         steps.push(format!("run {}", service_names(plan)));
     }
-    steps.extend(plan.files.iter().map(|(name, _)| format!("write {CONFIG_DIR}/{name}")));
-    steps.extend(plan.removed.iter().map(|name| format!("remove {CONFIG_DIR}/{name}")));
-    let last = match plan.refresh {
-        Some(Refresh::Reload) => "reload the agent",
-        Some(Refresh::Restart) => "restart the agent; services keep running",
-        None if plan.host.facts.is_running => "leave the agent running",
-        None => "enable and start the agent",
+    steps.extend(plan.written().iter().map(|name| format!("write {CONFIG_DIR}/{name}")));
+    steps.extend(plan.removed().iter().map(|name| format!("remove {CONFIG_DIR}/{name}")));
+    let last = match plan.host.facts.is_running {
+        false => "enable and start the agent",
+        true if !plan.is_change() => "leave the agent running",
+        true if plan.needs_restart => "restart the agent; services keep running",
+        true => "reload the agent",
     };
     steps.push(last.to_owned());
     steps
 }
 
-fn service_names(plan: &HostPlan) -> String {
+fn service_names(plan: &Edit) -> String {
     let names: Vec<&str> = plan.settings.services.keys().map(ServiceName::as_str).collect();
     if names.is_empty() { "no service".to_owned() } else { names.join(", ") }
 }
 
-pub(crate) fn installing(plan: &HostPlan) -> String {
-    let files: Vec<&str> = plan.files.iter().map(|(name, _)| name.as_str()).collect();
-    let action = match &plan.copied_from {
+pub(crate) fn installing(plan: &Edit) -> String {
+    let files = plan.written();
+    let action = match &plan.setup.copied_from {
         Some(host) => {
             let copied: Vec<&str> = files.into_iter().filter(|name| !is_generated(name)).collect();
             format!(
@@ -143,21 +145,20 @@ pub(crate) fn installing(plan: &HostPlan) -> String {
             )
         }
         None if plan.host.is_new() => "installing".to_owned(),
-        None if !plan.removed.is_empty() => format!("removing {}", plan.removed.join(", ")),
+        None if !plan.removed().is_empty() => format!("removing {}", plan.removed().join(", ")),
         None if files.is_empty() => "keeping its configuration".to_owned(),
         None => format!("writing {}", files.join(", ")),
     };
     format!("{}: {action}", plan.host.name())
 }
 
-pub(crate) fn activating(plan: &HostPlan) -> Option<String> {
-    let action = match plan.refresh {
-        Some(Refresh::Reload) => "reloading the agent",
-        Some(Refresh::Restart) => "restarting the agent; services keep running",
-        None if plan.host.facts.is_running => return None,
-        None => "starting the agent",
-    };
-    Some(format!("{}: {action}", plan.host.name()))
+/// How the agent gets its changed files.
+pub(crate) fn refreshing(edit: &Edit) -> &'static str {
+    match edit.host.facts.is_running {
+        true if edit.needs_restart => "restarting the agent; services keep running",
+        true => "reloading the agent",
+        false => "its agent is not running, and will read the files when it starts",
+    }
 }
 
 pub(crate) fn ready(
@@ -207,7 +208,7 @@ pub(crate) fn ready(
                 ));
         }
     }
-    let is_moving = |plan: &HostPlan, name: &ServiceName| {
+    let is_moving = |plan: &Edit, name: &ServiceName| {
         let before = plan
             .host
             .facts
@@ -244,7 +245,7 @@ pub(crate) fn ready(
     Summary { services, next, ..summary }
 }
 
-fn services(plans: &[HostPlan]) -> Vec<ServiceName> {
+fn services(plans: &[Edit]) -> Vec<ServiceName> {
     let names: BTreeSet<_> = plans.iter().flat_map(|plan| plan.settings.services.keys()).collect();
     names.into_iter().cloned().collect()
 }

@@ -58,7 +58,7 @@ impl Fleet {
         self
     }
 
-    fn plan(&self, options: &str) -> Result<Vec<HostPlan>, Failure> {
+    fn plan(&self, options: &str) -> Result<Vec<Edit>, Failure> {
         self.whole_plan(options).map(|plan| plan.hosts)
     }
 
@@ -138,9 +138,10 @@ impl Fleet {
         self.formed = true;
         for (Host { facts, .. }, plan) in self.hosts.iter_mut().zip(plans) {
             facts.record = Some(self.record.copy_for(&plan.host.name()));
-            facts.files.0.extend(plan.files);
-            facts.files.0.retain(|name, _| !plan.removed.contains(name));
-            facts.system_files.extend(plan.system_files.iter().map(|(name, _)| (*name).to_owned()));
+            facts.files = plan.after;
+            facts
+                .system_files
+                .extend(plan.setup.system_files.iter().map(|(name, _)| (*name).to_owned()));
             facts.ca = Some("our CA".into());
             (facts.has_state, facts.is_running) = (true, true);
         }
@@ -163,11 +164,7 @@ impl Fleet {
     }
 }
 
-fn written_files(plan: &HostPlan) -> Vec<&str> {
-    plan.files.iter().map(|(name, _)| name.as_str()).collect()
-}
-
-fn web(plan: &HostPlan) -> &config::Service {
+fn web(plan: &Edit) -> &config::Service {
     &plan.settings.services[&"web".parse::<model::ServiceName>().unwrap()]
 }
 
@@ -175,11 +172,11 @@ fn web(plan: &HostPlan) -> &config::Service {
 fn a_new_fleet_gets_tls_and_a_service_account() {
     for options in [WEB, "--service web --port 8080", "--service web"] {
         for plan in Fleet::default().with_new_hosts(3).plan(options).unwrap() {
-            assert_eq!(written_files(&plan), [FLEET_FILE, INVENTORY_FILE, WEB_FILE, HOST_FILE]);
+            assert_eq!(plan.written(), [FLEET_FILE, INVENTORY_FILE, WEB_FILE, HOST_FILE]);
             assert!(
                 plan.settings.transport.tls.is_some()
-                    && plan.accounts.contains("web")
-                    && plan.warnings.is_empty()
+                    && plan.setup.accounts.contains("web")
+                    && plan.setup.warnings.is_empty()
             );
             assert_eq!(plan.settings.access.unlisted_may_view, Some(false));
             assert_eq!(web(&plan).programs.user.as_deref(), Some("web"));
@@ -191,10 +188,10 @@ fn a_new_fleet_gets_tls_and_a_service_account() {
 fn a_repeated_run_changes_nothing() {
     for plan in Fleet::running(3).plan(WEB).unwrap() {
         assert!(
-            plan.files.is_empty()
-                && plan.system_files.is_empty()
-                && plan.accounts.is_empty()
-                && plan.refresh.is_none()
+            plan.written().is_empty()
+                && plan.setup.system_files.is_empty()
+                && plan.setup.accounts.is_empty()
+                && !plan.is_change()
         );
     }
 }
@@ -202,13 +199,20 @@ fn a_repeated_run_changes_nothing() {
 #[test]
 fn a_run_resumes_after_any_file() {
     let complete = Fleet::default().with_new_hosts(2).plan(WEB).unwrap();
-    for count in 0..=complete[0].files.len() {
+    let files = complete[0].written();
+    for count in 0..=files.len() {
         let mut fleet = Fleet::default().with_new_hosts(2);
-        let (done, remaining) = complete[0].files.split_at(count);
+        let (done, remaining) = files.split_at(count);
         fleet.hosts[0].facts.ca = Some("our CA".into());
-        fleet.hosts[0].facts.files.0.extend(done.to_vec());
+        for name in done {
+            fleet.file(0, name).clone_from(&complete[0].after.0[*name]);
+        }
         let resumed = fleet.plan(WEB).unwrap();
-        assert_eq!((&resumed[0].files[..], &resumed[1].files), (remaining, &complete[1].files));
+        assert_eq!(resumed[0].written(), remaining);
+        assert_eq!(
+            [&resumed[0].after, &resumed[1].after],
+            [&complete[0].after, &complete[1].after]
+        );
     }
 }
 
@@ -224,12 +228,9 @@ fn added_hosts_cannot_form_a_cluster_by_themselves() {
 
 #[test]
 fn agents_restart_only_if_bootstrap_expect_is_no_longer_a_majority() {
-    for (added, refresh) in [(2, Refresh::Reload), (3, Refresh::Restart)] {
+    for (added, restarts) in [(2, false), (3, true)] {
         let plans = Fleet::running(3).with_new_hosts(added).plan(WEB).unwrap();
-        assert_eq!(
-            (written_files(&plans[0]), plans[0].refresh),
-            (vec![INVENTORY_FILE], Some(refresh))
-        );
+        assert_eq!((plans[0].written(), plans[0].needs_restart), (vec![INVENTORY_FILE], restarts));
     }
 }
 
@@ -241,15 +242,12 @@ fn edits_are_kept_and_copied_to_new_hosts() {
     fleet.edit(1, WEB_FILE, "# socket", "socket");
     fleet.edit(1, INVENTORY_FILE, "\"h1\",", "\"h1\", zone = \"a\",");
     let plans = fleet.plan(WEB).unwrap();
-    assert_eq!(
-        (written_files(&plans[0]), written_files(&plans[1])),
-        (vec![INVENTORY_FILE], vec![])
-    );
+    assert_eq!((plans[0].written(), plans[1].written()), (vec![INVENTORY_FILE], vec![]));
     assert!(web(&plans[2]).port() == Some(9090) && web(&plans[2]).balancer.is_some());
     for (plan, warning) in
         plans.iter().zip(["--port is ignored", "add { host = \"h3\"", "differs from that of h2"])
     {
-        assert!(plan.warnings[0].contains(warning), "{:?}", plan.warnings);
+        assert!(plan.setup.warnings[0].contains(warning), "{:?}", plan.setup.warnings);
     }
 }
 
@@ -258,18 +256,15 @@ fn existing_file_on_new_host_is_merged() {
     let mut fleet = Fleet::default().with_new_hosts(1);
     fleet.file(0, "90-mine.toml").push_str("service.web.environment.A = 'b'");
     let plan = &fleet.plan(WEB).unwrap()[0];
-    assert!(plan.accounts.contains("web") && web(plan).environment.len() == 1);
+    assert!(plan.setup.accounts.contains("web") && web(plan).environment.len() == 1);
 }
 
 #[test]
 fn a_second_service_gets_its_own_file_and_account() {
     let plan = &Fleet::running(1).plan("--service api --port 80").unwrap()[0];
-    assert_eq!(
-        (written_files(plan), plan.refresh),
-        (vec!["40-service-api.toml"], Some(Refresh::Reload))
-    );
-    assert_eq!(plan.accounts, BTreeSet::from(["api".to_owned()]));
-    assert!(plan.warnings[0].contains("cannot listen on port 80"));
+    assert_eq!((plan.written(), plan.needs_restart), (vec!["40-service-api.toml"], false));
+    assert_eq!(plan.setup.accounts, BTreeSet::from(["api".to_owned()]));
+    assert!(plan.setup.warnings[0].contains("cannot listen on port 80"));
 }
 
 #[test]
@@ -324,7 +319,7 @@ fn installed_programs_are_kept_whatever_the_processor() {
     let mut fleet = Fleet::default().with_new_hosts(1);
     fleet.hosts[0].facts.processor = "aarch64".into();
     fleet.hosts[0].facts.version = Some("deployinatord 9.0.0".into());
-    assert!(fleet.plan(WEB).unwrap()[0].warnings[0].contains("hosts upgrade"));
+    assert!(fleet.plan(WEB).unwrap()[0].setup.warnings[0].contains("hosts upgrade"));
 }
 
 #[test]
@@ -358,8 +353,8 @@ fn new_host_copies_settings_of_named_services() {
         assert_eq!(settings.people.len(), 2, "the other settings of a mixed file are copied");
     }
     let plans = fleet.plan("--only --service worker --user other").unwrap();
-    assert_eq!(plans[2].accounts, ["other".to_owned()].into());
-    assert!(plans[0].warnings.concat().contains("it keeps web"));
+    assert_eq!(plans[2].setup.accounts, ["other".to_owned()].into());
+    assert!(plans[0].setup.warnings.concat().contains("it keeps web"));
 }
 
 #[test]
@@ -367,10 +362,11 @@ fn preexisting_account_warns() {
     let mut fleet = Fleet::default().with_new_hosts(1);
     fleet.hosts[0].facts.accounts.insert("backup".into(), 34);
     assert!(
-        fleet.plan("--service backup").unwrap()[0].warnings[0].contains("existing account backup")
+        fleet.plan("--service backup").unwrap()[0].setup.warnings[0]
+            .contains("existing account backup")
     );
     fleet.hosts[0].facts.own_accounts.push("backup".into());
-    assert_eq!(fleet.plan("--service backup").unwrap()[0].warnings, [""; 0]);
+    assert_eq!(fleet.plan("--service backup").unwrap()[0].setup.warnings, [""; 0]);
 }
 
 #[test]

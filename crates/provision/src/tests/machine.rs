@@ -1,6 +1,6 @@
 //! A host in memory. A test in `ssh.rs` compares it with the real script.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     Request,
@@ -18,6 +18,7 @@ pub(crate) struct Machine {
     pub(super) agent: Option<ConfigFiles>,
     /// The files that Caddy has loaded.
     pub(super) caddy: BTreeMap<String, String>,
+    accounts: BTreeSet<String>,
     claim: String,
     is_refresh_due: bool,
     is_reload_due: bool,
@@ -59,6 +60,20 @@ impl Machine {
             Request::Schedule(Action::ReloadCaddy) => self.is_reload_due = true,
             Request::Schedule(_) => self.is_refresh_due = true,
             Request::Check => drop(ConfigFiles(self.folder(CONFIG_DIR)).settings().ok()?),
+            Request::AddAccount(name) => drop(self.accounts.insert((*name).to_owned())),
+            Request::Draft { content, .. } => {
+                let text = String::from_utf8(content.to_vec()).unwrap();
+                let file = ConfigFiles([("draft.toml".to_owned(), text)].into());
+                for service in file.service_names() {
+                    if let Some(user) = file.service_value(&service, &["user"]) {
+                        self.accounts.get(user.as_str()?)?;
+                    }
+                }
+            }
+            Request::InstallKey { folder } => {
+                let certificate = self.disk.remove(&format!("{folder}/.new/tls.crt"))?;
+                self.disk.insert(format!("{folder}/tls.crt"), certificate);
+            }
             Request::Refresh { .. } if !self.is_refresh_due => (),
             Request::Refresh { .. } | Request::Activate => {
                 self.agent = Some(ConfigFiles(self.folder(CONFIG_DIR)));
@@ -91,6 +106,9 @@ impl Machine {
             + &report("caddyfile", &hex(OWN_CADDYFILE));
         text.extend(["systemd", "useradd", "openssl", "caddy-running"].map(|key| report(key, "")));
         text.extend(self.agent.as_ref().map(|_| report("state", "") + &report("running", "")));
+        let accounts = Vec::from_iter(self.accounts.iter().cloned());
+        text += &report("accounts", &format!("{}:900", accounts.join(":900 ")));
+        text += &report("own-accounts", &accounts.join(" "));
         text.extend(self.is_refresh_due.then(|| report("pending", "reload")));
         text.extend(self.is_reload_due.then(|| report("pending", "caddy")));
 

@@ -19,9 +19,9 @@ use tempfile::TempDir;
 use super::machine::Machine;
 use crate::{
     Change, Frontend, HostError, Meter, Report, Request, Scope, Session,
-    commands::{export::export, setup},
+    commands::{export::export, replace_ca, setup},
     local::{LocalState, saved_fleets::Fleets},
-    options::{Destination, Setup, SshArgs},
+    options::{Destination, ReplaceCa, Setup, SshArgs},
     ssh::{Fault, Transport},
 };
 
@@ -95,6 +95,14 @@ impl World {
         let words: Vec<&str> = line.split(' ').collect();
         let (hosts, scope) = match words[..] {
             ["export"] => return export(session).await,
+            ["replace-ca"] => {
+                let plan = replace_ca::prepare(session, &ReplaceCa::default(), false)?;
+                // It calls no agent, but waits for their reloads.
+                tokio::time::pause();
+                let result = Box::pin(replace_ca::install(session, &plan)).await;
+                tokio::time::resume();
+                return result.map(|()| String::new());
+            }
             ["setup", ..] => {
                 let args = Arguments::parse_from(words).setup;
                 return Ok(Box::pin(setup::run(session, &args, "ann")).await?.details.concat());

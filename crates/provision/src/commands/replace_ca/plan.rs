@@ -4,17 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::Failure;
-use config::Settings;
 use model::{HostId, Role};
 use serde::{Deserialize, de::IgnoredAny};
 
 use crate::{
-    apply::edits::Edit,
     collect_all,
     inspect::facts::Host,
     join,
     local::Record,
     options::ReplaceCa,
+    plan::{Edit, edit::is_admin},
     record::files::{self, TLS_DIR},
 };
 
@@ -210,20 +209,14 @@ fn edit(host: Host, admin: &HostId) -> Result<Edit, Failure> {
         let next = "replace the CA by hand, as the manual's page on access describes";
         return Err(host.refusal("its transport.tls or transport.ca is not from setup", next));
     }
-    let is_admin = |settings: &Settings| {
-        settings
-            .people
-            .get(admin.as_str())
-            .is_some_and(|it| it.role == Role::Admin && it.services.is_empty())
-    };
-    if !after.settings().is_ok_and(|settings| is_admin(&settings)) {
+    if !after.settings().is_ok_and(|settings| is_admin(&settings, admin.as_str())) {
         after.0.insert(
             files::person_file(admin),
             format!("[people]\n{}", files::first_admin_line(admin)),
         );
     }
     let edit = Edit::new(host, after, None)?;
-    if !is_admin(&edit.settings) {
+    if !is_admin(&edit.settings, admin.as_str()) {
         let cause = format!("one of your files limits the rights of {admin}");
         return Err(edit.host.refusal(&cause, "choose another name: `--admin NAME`"));
     }

@@ -79,6 +79,6 @@ fn enforcing_selinux_gets_the_command_for_the_log_folder() {
     let mut fleet = Fleet::running(2);
     fleet.hosts[1].facts.enforces_selinux = true;
     let plans = fleet.plan("").unwrap();
-    let warns = |host: usize| plans[host].warnings.concat().contains("httpd_log_t");
+    let warns = |host: usize| plans[host].setup.warnings.concat().contains("httpd_log_t");
     assert_eq!([warns(0), warns(1)], [false, true]);
 }

@@ -48,7 +48,9 @@ fn ipv6_stays_if_ipv4_cannot_work() {
         let mut fleet = dual_stack(2);
         change(&mut fleet);
         assert_eq!(addresses(&fleet, 1)[0], "[2001:db8::2]:7100");
-        assert!(fleet.plan(WEB).unwrap()[1].warnings.concat().contains("must listen on IPv6"));
+        assert!(
+            fleet.plan(WEB).unwrap()[1].setup.warnings.concat().contains("must listen on IPv6")
+        );
     };
     check(|fleet| fleet.findings.needs_ipv6 = true);
     check(|fleet| fleet.hosts[0].facts.addresses[1].0 = [100, 64, 0, 1].into());
@@ -96,7 +98,7 @@ fn public_service_port_warns() {
     let warnings = |rules| {
         let mut fleet = with_ufw(with_caddy(Fleet::default().with_new_hosts(1), "2.6.2"), rules);
         fleet.hosts[0].facts.ssh_address = Some([203, 0, 113, 1].into());
-        fleet.plan(SHOP).unwrap()[0].warnings.concat()
+        fleet.plan(SHOP).unwrap()[0].setup.warnings.concat()
     };
     assert!(warnings("8080/tcp ALLOW IN Anywhere").contains("ufw lets anyone bypass Caddy"));
     assert_eq!(warnings("8080/tcp ALLOW IN 10.0.0.0/8"), "");
@@ -107,8 +109,8 @@ fn a_rule_that_denies_a_port_is_never_overridden() {
     let plan = &with_ufw(Fleet::default().with_new_hosts(2), "7100/tcp DENY IN Anywhere")
         .plan(WEB)
         .unwrap()[0];
-    assert!(plan.openings.is_empty());
-    assert_eq!(plan.forbidden_ports, [7100].into());
+    assert!(plan.setup.openings.is_empty());
+    assert_eq!(plan.setup.forbidden_ports, [7100].into());
 }
 
 /// Hosts behind NAT with a second, private network.
@@ -126,7 +128,7 @@ fn private_interface_rule_does_not_open_web_ports() {
     let fleet = with_eth1(with_caddy(Fleet::default().with_new_hosts(1), "2.6.2"));
     let plan = &with_ufw(fleet, "Anywhere on eth1 ALLOW IN Anywhere").plan(SHOP).unwrap()[0];
     assert_eq!(commands(plan), ["ufw allow 80,443/tcp"]);
-    assert_eq!(plan.warnings, [""; 0]);
+    assert_eq!(plan.setup.warnings, [""; 0]);
 }
 
 #[test]

@@ -41,13 +41,13 @@ fn site_tracks_hosts_and_rerun_skips_reload() {
     );
     assert!(fleet.file(2, HTTPS_FILE).contains(r#"from = ["10.0.0.1/32"]"#));
     let plan = fleet.whole_plan(SHOP).unwrap();
-    assert!(plan.hosts.iter().all(|it| it.files.is_empty()));
+    assert!(plan.hosts.iter().all(|it| it.written().is_empty()));
     assert!(!plan.fronts[0].needs_reload(&plan.fronts[0].files(false)));
 
     fleet.hosts.truncate(1);
     fleet.members.as_mut().unwrap().truncate(1);
     let plan = &fleet.plan("").unwrap()[0];
-    assert_eq!((web(plan).beside, plan.refresh), (Some(8180), Some(Refresh::Restart)));
+    assert_eq!((web(plan).beside, plan.needs_restart), (Some(8180), true));
 }
 
 #[test]
@@ -66,7 +66,8 @@ fn single_host_check_sets_port_in_all_caddy_versions() {
     fleet.hosts[0].facts.version = Some("deployinatord 0.3.0".into());
     let plan = &fleet.plan(SHOP).unwrap()[0];
     assert!(
-        web(plan).beside.is_none() && plan.warnings[0].contains("requests fail during rollouts")
+        web(plan).beside.is_none()
+            && plan.setup.warnings[0].contains("requests fail during rollouts")
     );
 }
 
@@ -239,7 +240,7 @@ fn new_service_with_a_domain_leaves_the_probe_to_the_release() {
 fn public_front_host_warns() {
     let mut fleet = with_caddy(Fleet::default().with_new_hosts(1), "2.6.2");
     fleet.hosts[0].facts.ssh_address = Some([203, 0, 113, 1].into());
-    assert!(fleet.plan(SHOP).unwrap()[0].warnings[0].contains("bypass Caddy"));
+    assert!(fleet.plan(SHOP).unwrap()[0].setup.warnings[0].contains("bypass Caddy"));
 }
 
 #[test]
@@ -286,7 +287,7 @@ fn existing_site_needs_fast_option_to_switch() {
     fleet.assert_refused("--service web --fast", "needs fleet level 5");
     fleet.status.fleet_level = 5;
     let plan = fleet.whole_plan(SHOP).unwrap();
-    assert!(plan.fast.is_empty() && plan.hosts.iter().all(|host| host.files.is_empty()));
+    assert!(plan.fast.is_empty() && plan.hosts.iter().all(|host| host.written().is_empty()));
     for options in ["--service web --fast", ""] {
         fleet.apply_with(options);
         assert!(
