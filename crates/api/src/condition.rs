@@ -6,10 +6,7 @@ use model::fleet::Operator;
 
 use crate::{
     Call,
-    v1::{
-        Availability, Hold, HostPhase, HostStatus, Notice, RolloutWord, ServiceStatus,
-        StatusResponse,
-    },
+    v1::{Availability, Hold, HostPhase, HostStatus, RolloutWord, ServiceStatus, StatusResponse},
 };
 
 /// A service's overall health.
@@ -55,44 +52,6 @@ impl Condition {
     #[must_use]
     pub fn is_alarming(self) -> bool {
         matches!(self, Self::Degraded | Self::Down)
-    }
-}
-
-/// The prefixes must not change: notices are passed on as plain text, also between versions.
-impl Notice {
-    /// The prefix of a host's notice about a full disk.
-    pub const FULL_DISK: &str = "has a full disk";
-    /// The prefix of a notice about a quarantined or unrecorded release.
-    pub const WRONG_RELEASE: &str = "serves a wrong release";
-    /// The prefix of a notice about a reachable voter or learner whose log stays behind.
-    pub const LAGGING: &str = "stays behind the cluster's log";
-    /// The prefix of a notice about a host that is back after `recover --lost`.
-    pub const RETURNED: &str = "was removed as lost, but is running";
-    /// The prefix of a notice about a site whose front hosts forward to no running host.
-    pub const NO_VISITORS: &str = "gets no visitors";
-    /// The prefix of a notice about a host that has missed a change of roles or directives.
-    pub const OLD_SETTINGS: &str = "has outdated roles or sites";
-
-    /// Whether this notice makes `status --check` fail.
-    #[must_use]
-    pub fn is_alarming(&self) -> bool {
-        let prefixes = [
-            Self::FULL_DISK,
-            Self::WRONG_RELEASE,
-            Self::LAGGING,
-            Self::RETURNED,
-            Self::NO_VISITORS,
-            Self::OLD_SETTINGS,
-        ];
-        prefixes.iter().any(|prefix| self.text.starts_with(prefix))
-    }
-}
-
-impl StatusResponse {
-    /// The hosts that have a notice with this prefix.
-    pub fn hosts_with_notice<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
-        let notices = self.notices.iter().filter(move |it| it.text.starts_with(prefix));
-        notices.flat_map(|notice| &notice.hosts)
     }
 }
 

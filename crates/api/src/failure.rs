@@ -34,6 +34,7 @@ pub enum FailureKind {
     Declined,
     UnknownService(String),
     JobRunning,
+    NoJobHost,
     Other,
 }
 

@@ -26,7 +26,7 @@ pub const RESULT_UNKNOWN_KEY: &str = "deployinator-unsure";
 /// Metadata key of the address of an agent that accepts the call without a signature.
 pub const REDIRECT_KEY: &str = "deployinator-ask";
 
-const NO_QUORUM: &str = "no quorum";
+pub(crate) const NO_QUORUM: &str = "no quorum";
 /// Starts the refusal of a change that found no leader and no majority.
 pub const NO_MAJORITY: &str = "no majority of the voters is reachable";
 
@@ -83,12 +83,6 @@ pub fn no_quorum_hint(missing: &[String]) -> String {
 pub fn no_quorum(stale: &Stale) -> Status {
     let text = format!("{NO_QUORUM}: {}", stale.reason);
     status(Code::Unavailable, Exit::Unavailable, text, Some(&stale.hint()))
-}
-
-/// Whether a refusal with exit code 69 is due to a missing leader. Released agents say so only in
-/// its text.
-pub(crate) fn is_leaderless(reason: &str) -> bool {
-    reason.contains(NO_QUORUM) || reason.contains(NO_MAJORITY)
 }
 
 /// The agent has not replicated the requested rollout yet: `OUT_OF_RANGE`, exit code 69.

@@ -24,45 +24,6 @@ pub struct Stale {
 }
 
 impl Stale {
-    /// Starts the reason, which ends with the name of the host that is ahead. Clients of other
-    /// versions rely on both.
-    const OUTDATED: &str = "the only voter has stopped leading";
-
-    /// Starts the reason if a majority responds. Clients of other versions rely on it.
-    const ELECTION: &str = "no leader is known; an election may be in progress";
-
-    /// There is no leader, and these of the cluster's `voters` do not respond.
-    #[must_use]
-    pub fn without_leader(missing: Vec<String>, voters: usize) -> Self {
-        let names = missing.join(", ");
-        let reason = match missing.len() {
-            0 => Self::ELECTION.to_owned(),
-            count if 2 * count < voters => format!("{}; no answer from {names}", Self::ELECTION),
-            _ => format!("no leader answers; no answer from {names}"),
-        };
-        Self { reason, missing }
-    }
-
-    /// Whether enough voters respond to elect a leader.
-    #[must_use]
-    pub fn is_election(&self) -> bool {
-        self.reason.starts_with(Self::ELECTION)
-    }
-
-    /// The only voter lacks entries that the host `ahead` reports.
-    #[must_use]
-    pub fn outdated_voter(voter: &str, ahead: &str) -> Self {
-        let reason =
-            format!("{}: the log of {voter} lacks changes reported by {ahead}", Self::OUTDATED);
-        Self { reason, missing: vec![voter.to_owned()] }
-    }
-
-    /// The host that is ahead of an [outdated voter](Self::outdated_voter).
-    #[must_use]
-    pub fn host_ahead(&self) -> Option<&str> {
-        self.reason.strip_prefix(Self::OUTDATED)?.rsplit(' ').next()
-    }
-
     /// The suggested next step.
     #[must_use]
     pub fn hint(&self) -> String {
@@ -211,34 +172,6 @@ impl v1::HostStatus {
     #[must_use]
     pub fn phase(&self) -> Option<v1::HostPhase> {
         self.change.as_ref().map(v1::Change::phase)
-    }
-}
-
-impl v1::Channel {
-    /// The text in `refused` that marks a running download. It must not change, because the Raft
-    /// log stores only the text.
-    pub const FETCHING: &str = "is being fetched and will be pushed afterwards";
-    /// The text in `refused` that marks a failed lookup, which will be retried. It must not change
-    /// either.
-    pub const LOOKUP_FAILED: &str = "cannot be looked up now";
-    /// The text in `refused` that marks a rollback in progress. It must not change either.
-    const ROLLING_BACK: &str = "is a rollback, which this request may not interrupt";
-
-    /// Whether the fleet has refused the release for a conflict that may need an operator, such as
-    /// a due contract. The leader retries such a release without limit.
-    #[must_use]
-    pub fn is_blocked(&self) -> bool {
-        self.release.is_some()
-            && self.refused.as_ref().is_some_and(|why| !why.contains(Self::ROLLING_BACK))
-    }
-
-    /// Whether `refused` is only a delay. Unlike the field `delayed`, this also works with agents
-    /// before 0.4.0.
-    #[must_use]
-    pub fn is_delayed(&self) -> bool {
-        self.delayed.unwrap_or_else(|| {
-            [Self::FETCHING, Self::LOOKUP_FAILED].iter().any(|text| self.refused().contains(text))
-        })
     }
 }
 

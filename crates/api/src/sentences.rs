@@ -2,13 +2,14 @@
 //!
 //! No other module of a client may match a message's text.
 
-use model::definition::NewKey;
+use model::{definition::NewKey, fleet::JobWait};
 
 use crate::{
-    FailureKind,
+    FailureKind, Stale,
     advice::{Advice, Command, Part},
     format::GUTTER,
-    v1::{Health, Hold},
+    refusal::{NO_MAJORITY, NO_QUORUM},
+    v1::{Channel, Health, Hold, Notice, StatusResponse},
 };
 
 /// The start of each single step, and the option of `recover` that takes its hosts.
@@ -93,6 +94,8 @@ pub(crate) fn refusal_kind(reason: &str) -> FailureKind {
         FailureKind::UnknownService(name.into())
     } else if reason.contains("the job is still running") {
         FailureKind::JobRunning
+    } else if reason.contains(&JobWait::NoHost.to_string()) {
+        FailureKind::NoJobHost
     } else {
         FailureKind::Other
     }
@@ -127,4 +130,127 @@ pub fn in_plain_words(text: &str) -> String {
     }
     // That a host has its turn shows in its first step.
     text.trim_start_matches("granted → ").replace("failed while granted", "failed while preparing")
+}
+
+/// Whether a refusal with exit code 69 is due to a missing leader. Released agents say so only in
+/// its text.
+pub(crate) fn is_leaderless(reason: &str) -> bool {
+    reason.contains(NO_QUORUM) || reason.contains(NO_MAJORITY)
+}
+
+pub(crate) fn lacks_majority(reason: &str) -> bool {
+    reason.starts_with(NO_MAJORITY)
+}
+
+/// An old agent takes a release's id for a path, and begins its error with it.
+#[must_use]
+pub fn refuses_id(reason: &str, id: &str) -> bool {
+    reason.starts_with(&format!("{id}: "))
+}
+
+/// The prefixes must not change: notices are passed on as plain text, also between versions.
+impl Notice {
+    /// The prefix of a host's notice about a full disk.
+    pub const FULL_DISK: &str = "has a full disk";
+    /// The prefix of a notice about a quarantined or unrecorded release.
+    pub const WRONG_RELEASE: &str = "serves a wrong release";
+    /// The prefix of a notice about a reachable voter or learner whose log stays behind.
+    pub const LAGGING: &str = "stays behind the cluster's log";
+    /// The prefix of a notice about a host that is back after `recover --lost`.
+    pub const RETURNED: &str = "was removed as lost, but is running";
+    /// The prefix of a notice about a site whose front hosts forward to no running host.
+    pub const NO_VISITORS: &str = "gets no visitors";
+    /// The prefix of a notice about a host that has missed a change of roles or directives.
+    pub const OLD_SETTINGS: &str = "has outdated roles or sites";
+
+    /// Whether this notice makes `status --check` fail.
+    #[must_use]
+    pub fn is_alarming(&self) -> bool {
+        let prefixes = [
+            Self::FULL_DISK,
+            Self::WRONG_RELEASE,
+            Self::LAGGING,
+            Self::RETURNED,
+            Self::NO_VISITORS,
+            Self::OLD_SETTINGS,
+        ];
+        prefixes.iter().any(|prefix| self.text.starts_with(prefix))
+    }
+}
+
+impl StatusResponse {
+    /// The hosts that have a notice with this prefix.
+    pub fn hosts_with_notice<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a String> {
+        let notices = self.notices.iter().filter(move |it| it.text.starts_with(prefix));
+        notices.flat_map(|notice| &notice.hosts)
+    }
+}
+
+impl Stale {
+    /// Starts the reason, which ends with the name of the host that is ahead. Clients of other
+    /// versions rely on both.
+    const OUTDATED: &str = "the only voter has stopped leading";
+
+    /// Starts the reason if a majority responds. Clients of other versions rely on it.
+    const ELECTION: &str = "no leader is known; an election may be in progress";
+
+    /// There is no leader, and these of the cluster's `voters` do not respond.
+    #[must_use]
+    pub fn without_leader(missing: Vec<String>, voters: usize) -> Self {
+        let names = missing.join(", ");
+        let reason = match missing.len() {
+            0 => Self::ELECTION.to_owned(),
+            count if 2 * count < voters => format!("{}; no answer from {names}", Self::ELECTION),
+            _ => format!("no leader answers; no answer from {names}"),
+        };
+        Self { reason, missing }
+    }
+
+    /// Whether enough voters respond to elect a leader.
+    #[must_use]
+    pub fn is_election(&self) -> bool {
+        self.reason.starts_with(Self::ELECTION)
+    }
+
+    /// The only voter lacks entries that the host `ahead` reports.
+    #[must_use]
+    pub fn outdated_voter(voter: &str, ahead: &str) -> Self {
+        let reason =
+            format!("{}: the log of {voter} lacks changes reported by {ahead}", Self::OUTDATED);
+        Self { reason, missing: vec![voter.to_owned()] }
+    }
+
+    /// The host that is ahead of an [outdated voter](Self::outdated_voter).
+    #[must_use]
+    pub fn host_ahead(&self) -> Option<&str> {
+        self.reason.strip_prefix(Self::OUTDATED)?.rsplit(' ').next()
+    }
+}
+
+impl Channel {
+    /// The text in `refused` that marks a running download. It must not change, because the Raft
+    /// log stores only the text.
+    pub const FETCHING: &str = "is being fetched and will be pushed afterwards";
+    /// The text in `refused` that marks a failed lookup, which will be retried. It must not change
+    /// either.
+    pub const LOOKUP_FAILED: &str = "cannot be looked up now";
+    /// The text in `refused` that marks a rollback in progress. It must not change either.
+    const ROLLING_BACK: &str = "is a rollback, which this request may not interrupt";
+
+    /// Whether the fleet has refused the release for a conflict that may need an operator, such as
+    /// a due contract. The leader retries such a release without limit.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.release.is_some()
+            && self.refused.as_ref().is_some_and(|why| !why.contains(Self::ROLLING_BACK))
+    }
+
+    /// Whether `refused` is only a delay. Unlike the field `delayed`, this also works with agents
+    /// before 0.4.0.
+    #[must_use]
+    pub fn is_delayed(&self) -> bool {
+        self.delayed.unwrap_or_else(|| {
+            [Self::FETCHING, Self::LOOKUP_FAILED].iter().any(|text| self.refused().contains(text))
+        })
+    }
 }

@@ -8,7 +8,7 @@ use std::{
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError};
-use crate::{MaybeStale as _, Stale, refusal};
+use crate::{MaybeStale as _, Stale, sentences};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -64,7 +64,7 @@ impl Client {
     /// reaches a majority.
     pub(super) async fn check_lost_majority(&self, mut error: ClientError) -> ClientError {
         if let ClientError::NoQuorum { reason, next, .. } = &mut error
-            && reason.starts_with(refusal::NO_MAJORITY)
+            && sentences::lacks_majority(reason)
             && self.agents.count() > 1
             && let Ok(cluster) = self.without_retries().cluster().await
             && cluster.reaches_majority()
@@ -103,7 +103,7 @@ impl Client {
                 Ok(response) => why_stale(response)
                     .filter(|stale| outlasts_outage || stale.is_election())
                     .map(|stale| stale.reason),
-                Err(ClientError::NoQuorum { reason, .. }) if refusal::is_leaderless(reason) => {
+                Err(ClientError::NoQuorum { reason, .. }) if sentences::is_leaderless(reason) => {
                     Some(reason.clone())
                 }
                 // Until an agent has responded, a wrong address is more likely than an outage.

@@ -323,9 +323,7 @@ impl Snapshot {
     }
 
     fn warn_of_full_disks(&self) {
-        let notices = self.status.notices.iter();
-        let full = notices.filter(|it| it.text.starts_with(api::v1::Notice::FULL_DISK));
-        for host in full.flat_map(|it| &it.hosts) {
+        for host in self.status.hosts_with_notice(api::v1::Notice::FULL_DISK) {
             render::warn(&format!(
                 "{host} has a full disk. If the service writes files when it starts, free some space first"
             ));

@@ -223,9 +223,8 @@ async fn push(
     v1::Release { id, source, .. }: &v1::Release,
 ) -> Result<PushResponse, Failure> {
     match context.client.push(push.clone()).await {
-        // An old agent treats the id as a path, and prefixes its error with it. Any other rejection
-        // is final.
-        Err(ClientError::Refused { reason, .. }) if reason.starts_with(&format!("{id}: ")) => (),
+        // Any other rejection is final.
+        Err(ClientError::Refused { reason, .. }) if api::sentences::refuses_id(&reason, id) => (),
         result => return Ok(result?),
     }
     let push = PushRequest { source: source.clone(), ..push };

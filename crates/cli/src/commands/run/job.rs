@@ -57,7 +57,7 @@ pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Res
     };
     let id = match granted {
         Err(failure) if failure.exit == Exit::Rejected && failure.next.is_none() => {
-            return Err(explain_refusal(&context.client, &service, job, args, &failure.text).await);
+            return Err(explain_refusal(&context.client, &service, job, args, &failure).await);
         }
         result => result?,
     };
@@ -112,10 +112,10 @@ async fn explain_refusal(
     service: &ServiceName,
     job: &JobName,
     args: &Run,
-    text: &str,
+    refusal: &Failure,
 ) -> Failure {
     if let Some(host) = &args.host
-        && text.contains(&JobWait::NoHost.to_string())
+        && refusal.kind == api::FailureKind::NoJobHost
     {
         let text = format!(
             "{host} cannot run the job {job}: it is not a host of {service}, is out of service, \
@@ -135,7 +135,7 @@ async fn explain_refusal(
         }
         None => format!("see what the job waits for: `deployinator status {service}`"),
     };
-    Failure::rejected(text, &next)
+    Failure::rejected(&refusal.text, &next)
 }
 
 async fn find_service(
