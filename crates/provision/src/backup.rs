@@ -4,6 +4,7 @@
 pub mod secrets;
 
 use std::{
+    cmp::Reverse,
     collections::BTreeMap,
     fs::{self, File},
     io::{self, Read as _},
@@ -145,6 +146,21 @@ impl Index {
         atomicfile::replace(&folder.join(INDEX_FILE), &text, atomicfile::PRIVATE)
     }
 
+    /// The archives for one host. Without a data host, a service has one of each of its hosts. Then
+    /// the one with most services wins, or else the largest.
+    pub fn chosen_archives(&self) -> Vec<&DataArchive> {
+        let mut all = Vec::from_iter(&self.archives);
+        all.sort_by_key(|it| Reverse((it.services.len(), self.files[&it.file].bytes)));
+
+        let mut chosen: Vec<&DataArchive> = Vec::new();
+        for archive in all {
+            if chosen.iter().flat_map(|it| &it.services).all(|it| !archive.services.contains(it)) {
+                chosen.push(archive);
+            }
+        }
+        chosen
+    }
+
     pub fn bytes(&self) -> u64 {
         self.files.values().map(|it| it.bytes).sum()
     }
@@ -210,7 +226,53 @@ impl Folder {
         Ok(Self { path: path.to_owned(), index, state, record })
     }
 
+    /// One line for each archive that a recovery leaves out.
+    pub fn skipped_archives(&self) -> Vec<String> {
+        let chosen = self.index.chosen_archives();
+        let skipped = self.index.archives.iter().filter(|it| !chosen.contains(it));
+        let line = |it: &DataArchive| {
+            let path = self.path.join(&it.file);
+            format!(
+                "{} is not restored, because another host's folders are: keep it",
+                path.display()
+            )
+        };
+        skipped.map(line).collect()
+    }
+
     pub fn has_secrets(&self) -> bool {
         self.index.files.contains_key(SECRETS_FILE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archive_with_most_services_or_data_is_chosen() {
+        let archives = [
+            ("web@h1", "web", 9),
+            ("web@h2", "web worker", 1),
+            ("blog@h1", "blog", 1),
+            ("blog@h2", "blog", 5),
+        ];
+        let mut index = Index {
+            version: VERSION,
+            fleet: "prod".parse().unwrap(),
+            taken_at: String::new(),
+            ca: String::new(),
+            hosts: Vec::new(),
+            archives: Vec::new(),
+            files: BTreeMap::new(),
+        };
+        for (file, services, bytes) in archives {
+            let services = services.split(' ').map(|it| it.parse().unwrap()).collect();
+            index.archives.push(DataArchive { file: file.into(), services });
+            index.files.insert(file.into(), Checksum { bytes, sha256: String::new() });
+        }
+
+        let chosen = Vec::from_iter(index.chosen_archives().iter().map(|it| it.file.as_str()));
+        assert_eq!(chosen, ["web@h2", "blog@h2"]);
     }
 }

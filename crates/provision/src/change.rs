@@ -81,7 +81,15 @@ impl Change {
         planner.transaction.record.retain_hosts(|name| !leaving.contains(name));
         let change = planner.into_change(session).await?;
         // An agent rejects a missing account, so those drafts are checked once it exists.
-        edits::check(session, change.edits.iter().filter(|it| it.setup.accounts.is_empty()))?;
+        let (ready, later): (Vec<_>, Vec<_>) =
+            change.edits.iter().partition(|it| it.setup.accounts.is_empty());
+        edits::check(session, ready)?;
+        for edit in later.iter().filter(|_| ssh.dry_run) {
+            session.warn(&format!(
+                "{} lacks an account, so it cannot check this change yet",
+                edit.host.name()
+            ));
+        }
         Ok(change)
     }
 

@@ -68,6 +68,15 @@ pub struct Restore {
     pub host: Option<Destination>,
 }
 
+impl Record {
+    /// A rebuilt host is the oldest. Any other host belongs to a fleet that has gone on without the
+    /// backup.
+    pub(crate) fn unfinished_restore(&self) -> Option<&Restore> {
+        let oldest = &self.hosts.first()?.ssh;
+        self.restore.as_ref().filter(|it| it.host.as_ref() == Some(oldest))
+    }
+}
+
 impl Restore {
     pub const DRAIN_REASON: &str = "recover --from has not finished";
 }

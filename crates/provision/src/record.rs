@@ -42,6 +42,9 @@ pub struct FleetRecord {
     /// The serials that were made from a fleet file. 0.6.0 drops them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) origins: BTreeMap<u64, Origin>,
+    /// The fleet has once lost all of its hosts. Agents read it, and 0.6.0 drops it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_rebuilt: bool,
 }
 
 /// An admin's fleet file.

@@ -10,6 +10,6 @@ pub(crate) mod join;
 pub(crate) mod local_view;
 mod memory_use;
 mod open_ports;
-mod recorded_sites;
+pub(crate) mod recorded_sites;
 pub(crate) mod recovery;
 pub(crate) mod status_reports;

@@ -1,4 +1,4 @@
-//! Reads the front hosts of each site from this host's copy of the record of `setup`.
+//! Reads this host's copy of the record of `setup`.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -6,6 +6,7 @@ use api::v1::{RecordedFront, RecordedSites};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
+const FILE: &str = "record.json";
 /// A command saves the record on one host after another.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 
@@ -18,6 +19,8 @@ struct File {
 struct Record {
     serial: u64,
     services: BTreeMap<String, Service>,
+    #[serde(default)]
+    was_rebuilt: bool,
 }
 
 #[derive(Deserialize)]
@@ -31,11 +34,21 @@ struct Site {
     directives: Option<String>,
 }
 
+fn record(state_dir: &Path) -> Option<Record> {
+    let File { record } =
+        serde_json::from_slice(&std::fs::read(state_dir.join(FILE)).ok()?).ok()?;
+    Some(record)
+}
+
+/// Without a backup, the new cluster's log has no trace of a rebuild.
+pub(crate) fn was_rebuilt(state_dir: &Path) -> bool {
+    record(state_dir).is_some_and(|it| it.was_rebuilt)
+}
+
 /// Returns `None` if the host has no usable copy.
 pub(super) fn read(state_dir: &Path) -> Option<RecordedSites> {
-    let path = state_dir.join("record.json");
-    let File { record } = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
-    let age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
+    let record = record(state_dir)?;
+    let age = state_dir.join(FILE).metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
 
     let mut fronts = Vec::new();
     for (name, service) in record.services {

@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api::Failure;
+use api::{ClientError, Failure};
 use clap::Args;
 use model::HostId;
 
@@ -25,7 +25,7 @@ pub use self::{
     plan::{Plan, Step},
     steps::apply,
 };
-use super::replace_ca;
+use super::{replace_ca, setup};
 use crate::{
     Session,
     backup::Folder,
@@ -104,6 +104,13 @@ pub async fn prepare(
 
     let mut plan = Plan::new(&survey, args)?;
     if let Some(Step::Rebuild { .. }) = plan.steps.first() {
+        // The rebuild checks this too, but a dry run never gets there, and a new CA comes first.
+        if survey.local.rebuild.is_none()
+            && let Ok(_) | Err(ClientError::Refused { .. }) =
+                session.client.without_retries().cluster().await
+        {
+            return Err(setup::rebuild::agent_answers());
+        }
         plan.notes.extend(crate::session::limits::describe(&session.local.folder, &survey.record)?);
     }
     if let Some(backup) = &args.folder {
@@ -122,7 +129,7 @@ pub async fn prepare(
 /// Lists what only a person can decide.
 pub async fn open_decisions(session: &Session) -> Result<Vec<String>, Failure> {
     let mut lines = session.missing_bans().await?;
-    if let Some(restore) = &session.local.record.restore {
+    if let Some(restore) = session.local.record.unfinished_restore() {
         lines.push(format!(
             "the recovery from the backup of {} is unfinished: repeat its command",
             restore.taken_at

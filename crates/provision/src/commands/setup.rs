@@ -4,7 +4,7 @@
 //! Before changing any host, it inspects all hosts, tests the plan, and runs the programs there.
 
 mod install;
-mod rebuild;
+pub(super) mod rebuild;
 
 use api::Failure;
 
@@ -197,6 +197,7 @@ fn load_record(session: &Session, args: &Setup, hosts: &[Host]) -> Result<Transa
         record.retain_hosts(|name| {
             !args.rebuild && hosts.iter().any(|it| !it.is_new() && it.name() == *name)
         });
+        record.was_rebuilt |= args.rebuild;
         if args.rebuild && !args.restores_record {
             let services = record.services.iter().filter(|(_, it)| !it.is_removed());
             let names = crate::join(services.map(|(name, _)| name));

@@ -52,6 +52,21 @@ deployinator push cache.tar --service cache --wait
 deployinator run cache -- /busybox touch /data/entry
 deployinator ban add --person eve --reason test --yes
 "#;
+const NOTES: &str = r#"
+mkdir notes
+cat > notes/deployinator.toml <<'END'
+version = 1
+[service.web]
+command = ["python3", "-m", "http.server", "8080"]
+persistent = ["storage"]
+data = "exclusive"
+END
+echo TOKEN=made-up-value > values
+deployinator policy set soak=100ms --service web --yes
+deployinator secrets import values --service web
+deployinator push ./notes --wait
+deployinator run web -- touch storage/note
+"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_backup_brings_everything_back() -> Result<()> {
@@ -94,6 +109,47 @@ async fn one_backup_brings_everything_back() -> Result<()> {
         assert_contains(
             &user.cli("data restore db --empty --yes", 0).await?,
             &["if web uses db as its database"],
+        )
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admin_with_the_ca_comes_back_without_saved_secrets() -> Result<()> {
+    run_scenario(3, async |user: &mut Workstation| {
+        user.setup("h1 --service web --port 8080", 0).await?;
+        user.run_script(NOTES, 0).await?;
+        let saved = user.cli("cluster backup --folder nightly --live", 0).await?;
+        assert_contains(&saved, &["it holds passwords", "it lacks the secrets of web"])?;
+        assert!(saved.lines().count() <= 5, "{saved}");
+        user.run_script("mv nightly/* backup; test $(stat -c %a backup) = 700", 0).await?;
+
+        // A host that only SSH cannot reach must keep its fleet, and this machine its CA.
+        let recover = "recover h2 --lost h1 --from backup --yes";
+        assert_contains(&user.cli_over_ssh(recover, 5).await?, &["h1"])?;
+        user.shell(0, "systemctl stop 'ssh*'")?;
+        user.run_script("mv .config/deployinator/setup/prod/ca/ca.key offline.key", 0).await?;
+        let refusal = user.cli_over_ssh(&format!("{recover} --replace-ca"), 5).await?;
+        assert_contains(&refusal, &["still answers"])?;
+        user.run_script("mv offline.key .config/deployinator/setup/prod/ca/ca.key", 0).await?;
+        user.cli("status --check", 0).await?;
+
+        user.hosts[0].power_off();
+        user.cli_over_ssh(&format!("{recover} --dry-run"), 0).await?;
+        assert_contains(
+            &user.cli_over_ssh(recover, 1).await?,
+            &["lacks the secrets of web: TOKEN"],
+        )?;
+        user.cli("secrets import values --service web --wait", 0).await?;
+        assert_contains(&user.cli_over_ssh(recover, 0).await?, &["web runs"])?;
+        user.cli("run web -- test -e storage/note", 0).await?;
+
+        // Without any backup, the log has no trace of the loss.
+        user.hosts[1].power_off();
+        user.cli_over_ssh("recover h3 --lost h2 --yes", 0).await?;
+        assert_contains(
+            &user.cli("push ./notes --dry-run", 0).await?,
+            &["starts with empty folders"],
         )
     })
     .await

@@ -23,6 +23,7 @@ use super::{answers::service_name, dispatch::Dispatcher};
 use crate::{
     cluster::link::{Link, VERSION},
     context::Context,
+    membership::recorded_sites,
     status::dropped_folders,
 };
 
@@ -140,7 +141,7 @@ impl Dispatcher {
         if fleet.fleet_level >= model::fleet::since::HEALTH_KEYS {
             settings.extend(crate::status::sites::probe_warning(self.context(), service, release));
         }
-        settings.extend(lost_data_warning(link, &status, service, release));
+        settings.extend(lost_data_warning(self.context(), link, &status, service, release));
         let answers: Answers = answers.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;
         let job_changes = v1::Release::from(release.clone())
@@ -157,6 +158,7 @@ impl Dispatcher {
 
 /// Says what becomes of a push to a service whose data may be on a lost host.
 fn lost_data_warning(
+    context: &Context,
     link: &Link,
     status: &v1::ServiceStatus,
     name: &ServiceName,
@@ -172,8 +174,20 @@ fn lost_data_warning(
 
     release.service(name)?.persistent()?;
     let fleet = link.node().state().borrow().clone();
-    let had_loss = !fleet.predecessors.is_empty() || fleet.lost_hosts().next().is_some();
+    let had_loss = !fleet.predecessors.is_empty()
+        || fleet.lost_hosts().next().is_some()
+        || recorded_sites::was_rebuilt(context.state.path());
+    // A restore would replace the folder of a partner that runs.
+    let definition = |name| config::Definition::of(release, name, &BTreeSet::new()).ok();
+    let own = definition(name)?;
+    let is_in_use = release.services().map(|it| &it.name).any(|partner| {
+        definition(partner).is_some_and(|it| own.common_folder(&it).is_some())
+            && fleet
+                .hosts_declaring(partner)
+                .any(|(host, it)| it.current.is_some() && status.host(host.as_str()).is_some())
+    });
     let is_unused = status.data_host.is_none()
+        && !is_in_use
         && status.hosts.iter().all(|it| it.current.is_none() && it.parked.is_none());
     (had_loss && is_unused).then(|| {
         format!("{name} starts with empty folders, unless you have restored them. If it had data on a lost host: {restore}")

@@ -221,16 +221,22 @@ impl Location {
         let mut services = Vec::new();
         for name in self.listing.services.iter().filter_map(|it| it.parse::<ServiceName>().ok()) {
             let service = status.service(name.as_str());
-            let drain = service.and_then(|it| it.host(host.as_str())?.parked.as_ref());
+            let own = service.and_then(|it| it.host(host.as_str()));
+            let drain = own.and_then(|it| it.parked.as_ref());
+            // The release may have arrived during the transfer.
+            let completed = service.and_then(|it| it.completed.as_ref());
+            let is_staged = own.zip(completed).is_some_and(|(own, it)| own.staged.contains(&it.id));
             if service.is_some_and(|it| it.stopped.is_some()) {
                 warn(&format!("{name} stays stopped until `deployinator start {name}`"));
             } else if drain.is_some() && self.drained.contains(&name.to_string()) {
                 warn(&format!(
                     "{host} stays drained until `deployinator hosts admit {host} --service {name}`"
                 ));
-            } else if self.listing.lacks_release {
+            } else if self.listing.lacks_release && !is_staged {
+                let cause = own.and_then(|it| it.stage_trouble.as_ref());
                 warn(&format!(
-                    "{host} has no release of {name}, which stays down until you push one: `deployinator push RELEASE --wait`"
+                    "{host} has no release of {name}{}. It stays down until it gets one: `deployinator push RELEASE --wait`",
+                    cause.map(|it| format!(": {it}")).unwrap_or_default()
                 ));
             } else {
                 services.push(name);

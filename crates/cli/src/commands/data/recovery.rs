@@ -75,7 +75,14 @@ pub(crate) async fn run(
     for name in &services {
         failures.extend(recovery.upload(name).await.err());
     }
-    for archive in &backup.index.archives {
+    let chosen = backup.index.chosen_archives();
+    for name in &services {
+        if let Err(failure) = recovery.check_covered(name, &chosen).await {
+            blocked.push(name);
+            failures.push(failure);
+        }
+    }
+    for archive in chosen {
         if let Err(failure) = recovery.restore(archive, &services).await {
             blocked.extend(&archive.services);
             failures.push(failure);
@@ -100,6 +107,7 @@ pub(crate) async fn run(
             None => format!("{name} runs"),
         });
     }
+    lines.extend(backup.skipped_archives());
     session.local.record.restore = None;
     session.local.save()?;
     Ok(lines)
@@ -144,20 +152,39 @@ impl Recovery<'_> {
         Ok(())
     }
 
+    /// Fails if the service's folders are only in a skipped archive, until an operator admits it.
+    async fn check_covered(
+        &self,
+        name: &ServiceName,
+        chosen: &[&DataArchive],
+    ) -> Result<(), Failure> {
+        let has_service = |it: &&DataArchive| it.services.contains(name);
+        let Some(archive) = self.backup.index.archives.iter().find(has_service) else {
+            return Ok(());
+        };
+        let service = self.status(name).await?;
+        let is_admitted = service.host(self.host.as_str()).is_some_and(|it| it.parked.is_none());
+        if is_admitted || chosen.iter().any(has_service) {
+            return Ok(());
+        }
+
+        let text =
+            format!("the folders of {name} are only in {}, which is not restored", archive.file);
+        let next = format!(
+            "copy them to the host yourself, and start it: `deployinator hosts admit {} --service {name}`",
+            self.host
+        );
+        Err(Failure::failed(text, &next))
+    }
+
     async fn restore(
         &mut self,
         archive: &DataArchive,
         services: &[ServiceName],
     ) -> Result<(), Failure> {
         let path = self.backup.path.join(&archive.file);
-        let first = |name| self.backup.index.archives.iter().find(|it| it.services.contains(name));
-        let mut names = archive.services.iter();
-        let name = names.clone().find(|it| services.contains(it));
-        let Some(name) = name.filter(|_| names.all(|it| first(it) == Some(archive))) else {
-            warn(&format!(
-                "{} is not restored: its service was removed, or gets the folders of another host",
-                path.display()
-            ));
+        let Some(name) = archive.services.iter().find(|it| services.contains(it)) else {
+            warn(&format!("{} is not restored, because its service was removed", path.display()));
             return Ok(());
         };
         if self.restored().contains(name) {

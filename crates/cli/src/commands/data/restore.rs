@@ -65,9 +65,7 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
     announce(context, args.common.yes, &effect)?;
 
     let kept = replace_folders(context, &target, archive).await?;
-    if target.stands_by
-        && let Err(failure) = resume_waiting_push(context, &target).await
-    {
+    if let Err(failure) = resume_waiting_push(context, &target).await {
         warn(&failure.text);
     }
 

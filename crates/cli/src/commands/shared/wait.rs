@@ -33,8 +33,10 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    fn without_countdown(&self) -> String {
-        let words = self.why.split([' ', '(']).filter(|word| !word.starts_with(char::is_numeric));
+    /// Equal for the lines that count as one. People need not see each second of a countdown.
+    fn key(&self, is_json: bool) -> String {
+        let words =
+            self.why.split([' ', '(']).filter(|it| is_json || !it.starts_with(char::is_numeric));
         format!("{} {} {}", self.host, self.service, words.collect::<String>())
     }
 }
@@ -190,10 +192,11 @@ async fn poll(
                 if current.is_empty() {
                     return Ok(());
                 }
-                for it in current.iter().filter(|it| !printed.contains(&it.without_countdown())) {
+                let is_json = context.json;
+                for it in current.iter().filter(|it| !printed.contains(&it.key(is_json))) {
                     context.printer.pending(&it.host, &it.service, &it.why);
                 }
-                printed = current.iter().map(Pending::without_countdown).collect();
+                printed = current.iter().map(|it| it.key(is_json)).collect();
             }
         }
         sleep(POLL_INTERVAL).await;

@@ -1,7 +1,7 @@
 //! The steps that a backup folder adds to a rebuild. The command line then restores its releases and
 //! data.
 
-use std::fs;
+use std::{collections::BTreeMap, fs};
 
 use api::Failure;
 use model::fleet::Ban;
@@ -14,9 +14,10 @@ use crate::{
     Request, Session,
     backup::Folder,
     import::store::{SPARE_FILE, spare},
+    join,
     local::{Restore, failed},
     options::Destination,
-    record::files,
+    record::{FleetRecord, files},
 };
 
 /// For the programs, Caddy, and the agent's reserve.
@@ -46,16 +47,13 @@ pub(super) fn rebuilt_host<'a>(
     args: &Options,
     backup: &Folder,
 ) -> Result<Option<&'a Surveyed>, Failure> {
-    let host = survey.hosts.iter().find(|it| {
-        args.hosts.first() == Some(&it.host.ssh)
-            && !it.host.has_lost_state()
-            && survey.local.hosts.iter().any(|known| known.ssh == it.host.ssh)
+    let Some(restore) = survey.local.unfinished_restore() else { return Ok(None) };
+    let host = survey.hosts.iter().find(|Surveyed { host, .. }| {
+        args.hosts.first() == Some(&host.ssh)
+            && restore.host.as_ref() == Some(&host.ssh)
+            && !host.has_lost_state()
     });
-    let Some((host, restore)) =
-        host.zip(survey.local.restore.as_ref().filter(|it| it.host.as_ref() == args.hosts.first()))
-    else {
-        return Ok(None);
-    };
+    let Some(host) = host else { return Ok(None) };
     if restore.taken_at != backup.index.taken_at {
         let cause = format!("its recovery has begun with the backup of {}", restore.taken_at);
         return Err(host.host.refusal(&cause, "name that backup, or reinstall the host"));
@@ -90,6 +88,8 @@ pub(super) fn extend(
         );
     }
     plan.notes.extend(bans.keys().map(|ban| format!("ban in the backup: {ban}")));
+    plan.notes.extend(backup.skipped_archives());
+    plan.notes.extend(shared_ports(&survey.record));
     plan.steps.insert(step(backup));
     if host.facts.has_state {
         return Ok(());
@@ -116,6 +116,22 @@ pub(super) fn extend(
             .refusal(&cause, "free some space, mount a larger disk there, or name another host"));
     }
     Ok(())
+}
+
+/// Services of different hosts may have the same port, but now get one host.
+fn shared_ports(record: &FleetRecord) -> Vec<String> {
+    let mut users: BTreeMap<u16, Vec<_>> = BTreeMap::new();
+    for (name, service) in record.services.iter().filter(|(_, it)| !it.is_removed()) {
+        let configured = || record.service_files(name).service_number(name, &["port"]);
+        if let Some(port) = service.ports.map(|it| it.port).or_else(configured) {
+            users.entry(port).or_default().push(name);
+        }
+    }
+    users.retain(|_, names| names.len() > 1);
+    let note = |(port, names)| {
+        format!("{} all use port {port}, so only one can start on the new host", join(names))
+    };
+    users.into_iter().map(note).collect()
 }
 
 pub(super) fn step(backup: &Folder) -> Step {

@@ -18,7 +18,7 @@ use crate::{
     edit::fleet_file::policy,
     incomplete,
     local::Restore,
-    plan::HostPlan,
+    plan::Edit,
     record::FleetRecord,
     session::{cluster, lost_hosts},
 };
@@ -104,7 +104,7 @@ pub(super) async fn run(
 /// Grants these hosts the secrets of the services that `pending_grants` lists for them.
 async fn grant_secrets(
     session: &Session,
-    plans: &[HostPlan],
+    plans: &[Edit],
     operator: &Operator,
 ) -> Result<(), Failure> {
     let pending = &session.local.record.pending_grants;

@@ -77,10 +77,14 @@ fn check_gone(
         );
     }
     if agent_responds && !(is_resumed && new.facts.is_running) {
-        let text = "an agent of the fleet still answers, so the fleet needs no rebuild";
-        return Err(Failure::rejected(text, "see what it lacks: `deployinator status`"));
+        return Err(agent_answers());
     }
     Ok(())
+}
+
+pub(crate) fn agent_answers() -> Failure {
+    let text = "an agent of the fleet still answers, so the fleet needs no rebuild";
+    Failure::rejected(text, "see what it lacks: `deployinator status`")
 }
 
 /// Ends the rebuild, and adds to the summary what only the user can bring back.

@@ -125,3 +125,51 @@ async fn move_without_a_grant_stops_nothing() -> Result<()> {
     assert!(!expect(&fixture, "events", 0).await?.contains("move requested"));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn restore_on_a_drained_host_resumes_the_first_push() -> Result<()> {
+    let old = saved_fleet("").await?;
+    let mut new = TestFleet::headless(1, "")?;
+    AgentCommand::new(new.agent_program(), &new.fleet.agents[0].config)
+        .replace("probe = { kind = \"http\", path = \"/healthz\" }", "")?;
+    new.fleet.start_all()?;
+    new.fleet.wait_until_formed().await?;
+    wait_for_output(&new, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
+    new.set_policy("").await?;
+    write_migration(&new)?;
+
+    // These are the steps that a rebuild without a backup prints.
+    let archive = old.dir().join("night.tar");
+    for (command, code) in [
+        ("policy set deadlines.stage=5s --service web --yes", 0),
+        ("hosts drain h1 --service web", 0),
+        ("push ./two --wait", 3),
+        (&format!("data restore web --from {} --host h1 --yes", archive.display()), 0),
+        ("hosts admit h1 --service web", 0),
+        ("watch web", 0),
+    ] {
+        expect(&new, command, code).await?;
+    }
+    assert_eq!(fs::read_to_string(stored(&new, 0, "order"))?, "paid+two");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn unlabelled_archive_is_named_before_anything_stops() -> Result<()> {
+    let fixture = saved_fleet("").await?;
+    expect(&fixture, "push ./two --wait", 0).await?;
+    let mut tar = Command::new("tar");
+    tar.arg("-cf").arg(fixture.dir().join("own.tar")).arg("storage");
+    ensure!(tar.current_dir(stored(&fixture, 0, "..")).status().await?.success());
+
+    let output = expect(&fixture, "data restore web --from own.tar", 64).await?;
+    assert!(
+        output.contains("unknown release") && output.contains("may lack the migration"),
+        "{output}"
+    );
+    assert!(!expect(&fixture, "events", 0).await?.contains("restore"));
+    Ok(())
+}

@@ -58,9 +58,10 @@ pub(super) fn is_secret(root: &Path, path: &Path, metadata: &Metadata) -> bool {
     if !metadata.is_file() {
         return metadata.is_dir() && name == ".git";
     }
+    let may_be_backup = BACKUP_EXTENSIONS.contains(&&*extension) || name.contains(".tar.");
     if is_environment_file(path)
         || is_composer_login(root, path)
-        || (BACKUP_EXTENSIONS.contains(&&*extension) && is_backup(&root.join(path)))
+        || (may_be_backup && is_backup(&root.join(path)))
         || USUAL_FILES.iter().any(|usual| path.ends_with(usual))
     {
         return true;
