@@ -6,7 +6,7 @@ use model::fleet::Operator;
 
 use crate::{
     Call,
-    v1::{Availability, Hold, HostPhase, HostStatus, RolloutWord, ServiceStatus, StatusResponse},
+    v1::{Availability, Hold, HostPhase, HostStatus, RolloutWord, ServiceStatus},
 };
 
 /// A service's overall health.
@@ -223,7 +223,9 @@ impl HostStatus {
         is_expected && is_steady && !self.serves()
     }
 
-    fn serves(&self) -> bool {
+    /// Whether it is in service, reachable, and not in a crash loop.
+    #[must_use]
+    pub fn serves(&self) -> bool {
         self.availability() == Availability::In
             && self.silent_ms.is_none()
             && !self.is_crash_looping()

@@ -9,7 +9,7 @@ use crate::{
     advice::{Advice, Command, Part},
     format::GUTTER,
     refusal::{NO_MAJORITY, NO_QUORUM},
-    v1::{Channel, Health, Hold, Notice, StatusResponse},
+    v1::{Channel, Health, Hold, Notice, RevertPlan, StatusResponse},
 };
 
 /// The start of each single step, and the option of `recover` that takes its hosts.
@@ -112,6 +112,12 @@ pub fn refuses_key(message: &str, key: NewKey) -> bool {
 #[must_use]
 pub fn counts_signatures(trouble: &str) -> bool {
     trouble.contains("too few signatures")
+}
+
+/// Whether a plain rollback does more than cancel a blocked rollout.
+#[must_use]
+pub fn also_rolls_back(plan: &RevertPlan) -> bool {
+    plan.warnings.iter().any(|it| it.starts_with(RevertPlan::ALSO_ROLLS_BACK))
 }
 
 pub(crate) fn ends_with_an_admit(hold: &Hold) -> bool {

@@ -30,7 +30,8 @@ async fn logs_and_events_exit_0_on_closed_pipe() {
     })
     .await;
     for command in ["logs", "events"] {
-        let output = run_and_close_stdout(&agent, &[command, "web", "--follow"], false).await;
+        let output =
+            run_and_close_stdout(&agent, &[command, "web", "--follow", "--details"], false).await;
         assert_eq!((output.code, output.err.as_str()), (Some(0), ""), "{command}");
     }
 }

@@ -94,3 +94,33 @@ async fn fleet_can_be_replaced_and_bad_file_gets_hint() {
     let without_home = wait_for_exit(command(&[], &["fleets", "list"]).spawn().unwrap()).await;
     assert_eq!(without_home.code, Some(64), "{}", without_home.err);
 }
+
+#[tokio::test]
+async fn advice_names_the_fleet_that_has_failed() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let leaderless = api::v1::StatusResponse {
+        stale: true,
+        stale_reason: "no leader answers; no answer from h2, h3".into(),
+        missing: vec!["h2".into(), "h3".into()],
+        ..crate::support::fleet::status()
+    };
+    let staging = crate::support::operators::agent_with_statuses(vec![leaderless]).await;
+    let prod = agent().await;
+    add_fleet(home, "staging", &staging).await;
+    add_fleet(home, "prod", &prod).await;
+
+    for format in ["text", "json"] {
+        let line =
+            format!("--fleet prod --output {format} push --from-fleet staging --service web");
+        let output = run_in(home, &line.split(' ').collect::<Vec<_>>()).await;
+        let text = output.out + &output.err;
+        assert_eq!(output.code, Some(69), "{text}");
+        assert!(text.contains("deployinator --fleet staging cluster recover"), "{text}");
+        assert!(!text.contains("--fleet prod"), "{text}");
+    }
+
+    let frozen =
+        run_in(home, &["--fleet", "prod", "freeze", "--reason", "x", "--output", "json"]).await;
+    assert!(frozen.out.contains("deployinator --fleet prod thaw"), "{}{}", frozen.out, frozen.err);
+}

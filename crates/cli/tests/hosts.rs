@@ -143,7 +143,7 @@ async fn return_to_service_prints_no_stale_reason() {
     let idle = with_h4(|h4| (h4.change, h4.trouble) = (None, "out for maintenance".into()));
     let failing = with_h4(|h4| (h4.change, h4.trouble) = (None, "the probe fails".into()));
     let serving = with_h4(|h4| (h4.change, h4.availability) = (None, Availability::In.into()));
-    let statuses = vec![parked.clone(), parked, idle, failing, serving];
+    let statuses = vec![parked.clone(), parked.clone(), parked, idle, failing, serving];
     for input in [&["hosts", "admit", "h4", "--wait"][..], &["start", "web", "--wait"]] {
         let output = run(&[&agent_with_statuses(statuses.clone()).await], input).await;
         assert_contains(&output, &["to receive the request", "the probe fails", "is in service"]);

@@ -59,8 +59,11 @@ pub(crate) fn hold(why: HoldReason) -> v1::Hold {
 fn unhealthy_status(release: &str) -> StatusResponse {
     let mut status = StatusResponse { cluster: CLUSTER.0.into(), ..fleet::status() };
     let service = &mut status.services[0];
-    service.quarantine =
-        vec![Quarantine { release: release.into(), reason: "failed".into(), rollout: None }];
+    service.quarantine = vec![Quarantine {
+        release: release.into(),
+        reason: "failed".into(),
+        ..Quarantine::default()
+    }];
     service.migrations[1].release = release.into();
     service.hosts[0].trouble = format!("{release} is not staged");
     service.holds = vec![

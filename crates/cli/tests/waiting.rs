@@ -29,7 +29,7 @@ async fn completed_push_exits_0() {
     let source = dir.path().to_str().unwrap();
     let agent = agent(vec![wave(8), send_end(Outcome::Completed)]).await;
     let push = ["push", source, "--service", "web", "--wait", "--by", "ada", "--reason", "as told"];
-    let output = run(&[&agent], &push).await;
+    let output = run(&[&agent], &[&push[..], &["--details"]].concat()).await;
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert!(output.out.contains("completed"), "{}", output.out);
     assert_eq!(waves(&output.out), [8]);
@@ -264,7 +264,7 @@ async fn event_stream_fails_over_to_next_agent() {
     let first = FakeAgent::start(Script { events: [first].into(), ..Script::default() }).await;
     let second = vec![item(wave(9))];
     let second = FakeAgent::start(Script { events: [second].into(), ..Script::default() }).await;
-    let output = run(&[&first, &second], &["events", "--after", "7.0"]).await;
+    let output = run(&[&first, &second], &["events", "--after", "7.0", "--details"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     assert_eq!(waves(&output.out), [8, 9]);
     assert_eq!(first.script().events_requests[0].after, Some(Cursor { revision: 7, index: 0 }));

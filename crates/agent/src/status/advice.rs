@@ -1,8 +1,10 @@
 //! Suggests the next step after a rollout has ended.
 
 use model::{
+    ServiceName,
+    advice::{Advice, Part, Remedy},
     fleet::{
-        Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, RolloutKind, Service, Warning,
+        Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, Service, Warning,
         stored_reason::StoredReason,
     },
     planner::{Hold, HoldReason},
@@ -77,6 +79,30 @@ pub(super) fn next_step(
     }
 }
 
+/// The planner advises a fix for one service, which would split an application.
+pub(super) fn for_hold(fleet: &Fleet, hold: &Hold) -> Advice {
+    let mut advice = hold.ends_when();
+    let Some(record) = fleet.services.get(&hold.service) else { return advice };
+    let last_push = || record.last_push_of(record.last_completed()?);
+    let Some(push) = record.active().filter(|it| !it.joint.is_empty()).or_else(last_push) else {
+        return advice;
+    };
+
+    let takes_pushes = |name: &&ServiceName| {
+        fleet.hosts_declaring(name).next().is_some()
+            && fleet.services.get(*name).is_some_and(|it| it.stopped().is_none())
+    };
+    let partners: Vec<_> = push.services().iter().filter(takes_pushes).cloned().collect();
+    for part in &mut advice.0 {
+        if let Part::Remedy(Remedy::PushFix(services)) = part
+            && services.iter().all(|it| partners.contains(it))
+        {
+            services.clone_from(&partners);
+        }
+    }
+    advice
+}
+
 /// The suggested next step for a halted rollout.
 pub(super) fn after_halt(
     fleet: &Fleet,
@@ -86,7 +112,7 @@ pub(super) fn after_halt(
 ) -> String {
     let service = &rollout.service;
     let hold = Hold::for_halt(fleet, record, rollout, halt);
-    let condition = api::render_advice(&hold.ends_when());
+    let condition = api::render_advice(&for_hold(fleet, &hold));
     match halt {
         // `condition` is worded to follow "until", as in "you push a fix". Without "you", it is an
         // instruction.
@@ -131,8 +157,7 @@ fn changed_secrets(fleet: &Fleet, rollback: &Rollout) -> Option<String> {
     let first = changed.first()?;
     let all =
         if rollback.joint.is_empty() { std::slice::from_ref(service) } else { &rollback.joint };
-    let services =
-        all.iter().map(model::ServiceName::as_str).collect::<Vec<_>>().join(" --service ");
+    let services = all.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(" --service ");
     Some(format!(
         ". If the target needs the old values of {names}: stage each with `deployinator secrets set {first} --stage --service {service}` (`unset` if it had none), run \
          `deployinator quarantine lift {id} --service {service} --reason WHY`, and then \
@@ -201,27 +226,22 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         _ if may_retry => {
             let service = &rollout.service;
             return format!(
-                "{fix}. If the cause was outside the release, such as a database outage: `deployinator migration retry {release} --service {service} --reason WHY`. \
-                 If the database needs no migration, skip it with `deployinator migration resolve {release} succeeded --service {service} --reason WHY`, and push again"
+                "{fix}. If the cause was elsewhere, retry: `deployinator migration retry {release} --service {service} --reason WHY`. \
+                 If no migration is needed, push again after `deployinator migration resolve {release} succeeded --service {service} --reason WHY`"
             );
         }
         Outcome::FailedInMigration => {
-            return format!(
-                "{fix}. If the cause was outside the release, such as a database outage: run {lift}, and push it again"
-            );
+            return format!("{fix}. If the cause was elsewhere, push it again after {lift}");
         }
         _ => return fix,
     };
-    format!(
-        "{fix}. If it only needs more time: set {key} higher in a policy file, lift the quarantine with {lift}, and push it again with \
-         `--policy FILE`"
-    )
+    format!("{fix}. If it only needs more time, raise {key} with `--policy FILE`, after {lift}")
 }
 
 /// The command that takes all services of a failed rollback to the push before its target.
 fn further_rollback(fleet: &Fleet, rollback: &Rollout) -> String {
     let services = super::outcome::services(fleet, &rollback.service, rollback.id);
-    let names: Vec<_> = services.iter().map(model::ServiceName::as_str).collect();
+    let names: Vec<_> = services.iter().map(ServiceName::as_str).collect();
     let release = rollback.before.as_ref().filter(|it| it.services().count() == names.len());
     let application = release.and_then(|it| it.application()).map(|it| it.as_str());
     let application =
@@ -229,22 +249,14 @@ fn further_rollback(fleet: &Fleet, rollback: &Rollout) -> String {
 
     let record = &fleet.services[&rollback.service];
     let failed = rollback.target.as_ref().map(|it| &it.id);
-    let pushes = record
-        .rollouts()
-        .values()
-        .filter(|it| it.kind == RolloutKind::Push && it.outcome() == Some(&Outcome::Completed));
-    let earlier = pushes
-        .filter_map(|it| Some((it.id, it.target.as_ref()?)))
-        .take_while(|(_, it)| Some(&it.id) != failed);
-    let is_usable = |release: &model::Release| {
-        record.completed().iter().rev().skip(1).any(|it| it.id == release.id)
-            && !record.quarantine().contains_key(&release.id)
+    let is_usable = |release: &&model::Release| {
+        let mut partners = services.iter().filter_map(|name| fleet.services.get(name));
+        Some(&release.id) != failed
             && release.generation() >= record.database().floor.generation
+            && partners.all(|it| !it.quarantine().contains_key(&release.id))
     };
-    let target = earlier
-        .filter(|(_, it)| is_usable(it))
-        .last()
-        .map_or("RELEASE".into(), |(id, _)| id.to_string());
+    let push = record.rollback_candidates().find(is_usable).and_then(|it| record.last_push_of(it));
+    let target = push.map_or("RELEASE".into(), |it| it.id.to_string());
     format!(
         "deployinator rollback {} --to {target}",
         api::application::selection(application, &names)

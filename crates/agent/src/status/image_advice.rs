@@ -4,8 +4,7 @@
 use std::collections::BTreeSet;
 
 use config::{Definition, FIRST_UNPRIVILEGED_PORT};
-use host::checks::open_ports::ELSEWHERE_MARKER;
-use model::fleet::Rollout;
+use model::fleet::{Rollout, stored_reason::StoredReason};
 
 /// Says what to change, if the rollout's image has failed for a known cause.
 pub(super) fn remedy(rollout: &Rollout) -> Option<String> {
@@ -48,7 +47,7 @@ fn port_remedy(reason: &str, output: &str) -> Option<String> {
              Unix sockets between its own programs"
                 .to_owned(),
         );
-    } else if reason.contains(ELSEWHERE_MARKER) {
+    } else if StoredReason(reason).listens_elsewhere() {
         "no port is mapped".to_owned()
     } else {
         return None;

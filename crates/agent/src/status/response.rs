@@ -129,6 +129,7 @@ fn service_status(
         release: release.to_string(),
         reason: why.reason.clone(),
         rollout: why.rollout.map(|rollout| rollout.0),
+        git_rev: service.git_rev(release).map(Into::into),
     });
     let with_gates = |rollout: &Rollout| {
         // Only the leader has readings of windows and alarms. Copy them only if needed: it is
@@ -160,7 +161,7 @@ fn service_status(
         completed: service.last_completed().cloned().map(Into::into),
         quarantine: quarantine.collect(),
         migrations: migrations(service),
-        holds: holds.map(|timed| hold(timed, service, view)).collect(),
+        holds: holds.map(|timed| hold(fleet, timed, service, view)).collect(),
         probation: super::last_push::probation(context, fleet, service, view),
         rollback_advice: super::last_push::rollback_advice(fleet, service, &hosts),
         hosts,
@@ -212,12 +213,18 @@ fn rolled_back(service: &Service) -> Vec<String> {
     retreats.into_iter().map(|(release, _)| release.to_string()).collect()
 }
 
-fn hold(timed: &TimedHold, service: &Service, view: Option<&LeaderView>) -> v1::Hold {
+fn hold(
+    fleet: &Fleet,
+    timed: &TimedHold,
+    service: &Service,
+    view: Option<&LeaderView>,
+) -> v1::Hold {
     let hold = &timed.hold;
     let sighting = hold.why.host().and_then(|host| view?.hosts.get(host)?.1.get(&hold.service));
     let is_stalled = sighting
         .is_some_and(|sighting| hold.is_stalled(&service.policy, sighting.phase, sighting.since));
-    v1::Hold { needs_person: Some(hold.needs_person || is_stalled), ..timed.into() }
+    let wire = v1::Hold::with_advice(timed, &super::advice::for_hold(fleet, hold));
+    v1::Hold { needs_person: Some(hold.needs_person || is_stalled), ..wire }
 }
 
 /// The followed release channel: its replicated state, and the leader's current error for it.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt};
 use super::Application;
 use crate::{
     format::{join_truncated, short},
-    v1::{Availability, HostStatus, JobStatus, ServiceStatus, StatusResponse},
+    v1::{Availability, HostPhase, HostStatus, JobStatus, Release, ServiceStatus, StatusResponse},
     view::State,
 };
 
@@ -107,12 +107,14 @@ impl StatusResponse {
 }
 
 impl<'a> Application<'a> {
-    /// Whether the service's release defines a partner whose own release no longer defines it.
+    /// Whether a partner has gone on to a release that does not define the service.
     #[must_use]
     pub fn has_dropped(&self, service: &ServiceStatus) -> bool {
-        self.services.iter().any(|other| {
-            service.position_of(&other.service).is_some()
-                && other.position_of(&service.service).is_none()
+        let mut partners = self.services.iter().filter(|it| it.definitions().next().is_some());
+        partners.any(|other| {
+            let has_gone_on = other.last_good_push > service.last_good_push
+                || other.rolled_back.iter().any(|id| id == service.release_id());
+            has_gone_on && other.position_of(&service.service).is_none()
         })
     }
 
@@ -129,11 +131,10 @@ impl<'a> Application<'a> {
         self.running().filter(|it| self.is_settled() && self.has_dropped(it))
     }
 
-    /// Of the services that one manifest defines, the one with the oldest release, if they differ.
+    /// The service with the oldest release, if they differ, and all that run.
     fn lagging_service(&self) -> Option<(&'a ServiceStatus, Vec<&'a ServiceStatus>)> {
-        let mut all: Vec<_> = self.running().filter(|it| !self.has_dropped(it)).collect();
+        let all: Vec<_> = self.running().filter(|it| !self.has_dropped(it)).collect();
         let first = *all.first()?;
-        all.retain(|it| first.position_of(&it.service).is_some());
         if !self.is_settled() || all.iter().all(|it| it.release_id() == first.release_id()) {
             return None;
         }
@@ -150,17 +151,28 @@ impl<'a> Application<'a> {
     #[must_use]
     pub fn split(&self, status: &StatusResponse) -> Option<Oddity> {
         let (oldest, all) = self.lagging_service()?;
+        let version = |service: &ServiceStatus| {
+            let mut others = all.iter().filter(|it| it.release_id() != service.release_id());
+            let is_built_twice = others.any(|it| it.version() == service.version());
+            if is_built_twice { short(service.release_id()) } else { service.version() }
+        };
         let versions: Vec<_> =
-            all.iter().map(|it| format!("{} runs {}", it.service, it.version())).collect();
+            all.iter().map(|it| format!("{} runs {}", it.service, version(it))).collect();
+        let text = format!("{} is split: {}. To reunite it", self.title(), versions.join(", "));
+
+        let can_go_back = |service: &&ServiceStatus| {
+            oldest.position_of(&service.service).is_some()
+                && service.quarantine.iter().all(|it| it.release != oldest.release_id())
+        };
+        if !all.iter().all(can_go_back) {
+            return Some(Oddity { text, command: "deployinator push RELEASE --wait".into() });
+        }
+
         let names: Vec<_> = all.iter().map(|it| it.service.as_str()).collect();
         let name =
             self.name.filter(|it| status.service(it).is_none() && all.len() == self.services.len());
         Some(Oddity {
-            text: format!(
-                "{} is split: {}. To reunite it, push, or go back",
-                self.title(),
-                versions.join(", ")
-            ),
+            text: format!("{text}, push, or go back"),
             command: format!(
                 "deployinator rollback {} --to {}",
                 super::selection(name, &names),
@@ -194,6 +206,15 @@ impl HostStatus {
             && self.is_included()
             && service.capacity().condition.is_alarming()
             && !service.holds.iter().any(|hold| hold.host() == self.host)
+    }
+
+    /// A new release answers before it has soaked, and only then becomes the host's current one.
+    #[must_use]
+    pub fn answering(&self) -> Option<&Release> {
+        match (&self.change, self.phase()) {
+            (Some(change), Some(HostPhase::Joining | HostPhase::Soaking)) => change.to.as_ref(),
+            _ => self.current.as_ref(),
+        }
     }
 
     fn is_left_behind(&self, service: &ServiceStatus) -> bool {

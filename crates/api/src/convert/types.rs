@@ -2,6 +2,7 @@
 
 use model::{
     Fence, HostId, Incarnation, Release, ReleaseId, Revision, Schema,
+    advice::Advice,
     fleet::{Failure, MigrationState, Operator},
     planner::{HoldReason, TimedHold},
 };
@@ -119,15 +120,21 @@ impl From<MigrationState> for v1::MigrationState {
 }
 
 impl From<&TimedHold> for v1::Hold {
-    fn from(TimedHold { hold, lasted, ends_in }: &TimedHold) -> Self {
+    fn from(timed: &TimedHold) -> Self {
+        Self::with_advice(timed, &timed.hold.ends_when())
+    }
+}
+
+impl v1::Hold {
+    #[must_use]
+    pub fn with_advice(TimedHold { hold, lasted, ends_in }: &TimedHold, advice: &Advice) -> Self {
         let name = hold.why.name().to_owned();
-        let advice = hold.ends_when();
         Self {
             runbook: name.clone(),
             name,
             text: hold.why.to_string(),
-            ends_when: render_advice(&advice),
-            remedies: remedies(&advice, &hold.service),
+            ends_when: render_advice(advice),
+            remedies: remedies(advice, &hold.service),
             needs_person: Some(hold.needs_person),
             lasted_ms: millis(*lasted),
             ends_in_ms: ends_in.map(millis),

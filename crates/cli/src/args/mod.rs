@@ -160,7 +160,8 @@ pub(crate) struct GlobalOptions {
     #[arg(long, global = true, display_order = 901)]
     pub(crate) details: bool,
     /// Ask nothing: go ahead despite warnings, even of uploading credentials or removing gates.
-    /// Optional extras are declined.
+    /// Optional extras are declined. With DEPLOYINATOR_STRICT set, a script needs it wherever a
+    /// terminal would ask.
     // Commands that need a confirmation also declare it, so that their help shows it.
     #[arg(long, global = true, display_order = 901)]
     pub(crate) yes: bool,

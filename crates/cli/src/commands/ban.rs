@@ -86,7 +86,7 @@ async fn confirm_if_own(context: &Context, ban: &Ban) -> Result<bool, Failure> {
         render::warn(
             "this bans you. Only another admin, or root on a voter, can then lift the ban",
         );
-        if confirm::can_prompt() {
+        if confirm::can_prompt() || confirm::is_strict() {
             confirm::prompt(&format!("ban {ban}"))?;
         }
     }

@@ -1,10 +1,13 @@
 //! `events`: prints or follows the event log.
 
+mod summary;
+
 use api::{
     Step,
     v1::{Event, Outcome, event::Detail, events_response::Item},
 };
 
+use self::summary::Summary;
 use super::{
     Context,
     shared::{follow::service_states, reader},
@@ -23,11 +26,19 @@ async fn print(context: &mut Context, args: Events) -> Result<u8, Failure> {
     let is_foreign =
         |service: &str| application.as_ref().is_some_and(|it| it.service(service).is_none());
 
+    let mut summary = Summary::new(service.is_some());
     let mut events = context.client.events(service.as_ref(), after, args.follow);
     while let Some(step) = events.next().await? {
         match step {
             Step::Item(Item::Event(event)) if is_foreign(event.service()) => (),
-            Step::Item(Item::Event(event)) => print_event(context, event).await,
+            Step::Item(Item::Event(event)) if context.json || context.printer.details => {
+                print_event(context, event).await
+            }
+            Step::Item(Item::Event(event)) => {
+                if let Some(event) = summary.condense(context, event).await {
+                    context.printer.event(&event);
+                }
+            }
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
             Step::Lost(attempt) => context.printer.connection_lost(&attempt),
             Step::Waiting(notice) => context.printer.status_unavailable(&notice),

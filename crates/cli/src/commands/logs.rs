@@ -56,7 +56,7 @@ async fn print(context: &mut Context, args: Logs) -> Result<u8, Failure> {
     context.printer.align_log_services(&services);
     let mut requests = Vec::new();
     for service in &services {
-        requests.push((service.clone(), request(context, service, &args, merge_by_time).await));
+        requests.push((service.clone(), request(context, service, &args, merge_by_time).await?));
     }
     let mut session = Session::new(context, requests, pattern, filters_by_time);
     let time_left = args.until.map_or(Some(Duration::MAX), |until| {
@@ -97,16 +97,16 @@ async fn request(
     service: &ServiceName,
     args: &Logs,
     merge_by_time: bool,
-) -> LogsRequest {
+) -> Result<LogsRequest, Failure> {
     let release = match &args.release {
-        Some(input) => Some(resolve_release(context, service, input).await),
+        Some(input) => Some(resolve_release(context, service, input).await?),
         None => None,
     };
     let stream = if args.migration { LogStream::Migrate } else { LogStream::Unspecified };
     // With `--since`, `whole_range` already selects all lines in the range, and `tail_lines` limits
     // only the lines that have no timestamp.
     let searches_all = args.grep.is_some() && !args.follow && args.since.is_none();
-    LogsRequest {
+    Ok(LogsRequest {
         service: service.to_string(),
         hosts: args.hosts.iter().map(ToString::to_string).collect(),
         release,
@@ -119,17 +119,24 @@ async fn request(
         until_ms: args.until,
         whole_range: args.since.is_some() && args.tail.is_none(),
         merge_by_time,
-    }
+    })
 }
 
 /// Expands a commit or an abbreviated release to its id, or else to an id prefix. Agents accept
 /// prefixes, but not the shortened store paths that `status` prints.
-async fn resolve_release(context: &Context, service: &ServiceName, input: &str) -> String {
+async fn resolve_release(
+    context: &Context,
+    service: &ServiceName,
+    input: &str,
+) -> Result<String, Failure> {
     let status = context.try_status(service).await;
     let history = context.client.history(service, 0).await;
-    let Ok(history) = history else { return render::prefix(input).to_owned() };
-    match lookup::known_releases(status.as_ref(), &history, input, "", "").as_deref() {
-        Ok([release]) => release.id.clone(),
-        _ => render::prefix(input).to_owned(),
+    let found = history
+        .as_ref()
+        .ok()
+        .and_then(|history| lookup::known_releases(status.as_ref(), history, input, "", "").ok());
+    match found {
+        Some(found) => Ok(lookup::only(&found, input, "read the logs")?.id.clone()),
+        None => Ok(render::prefix(input).to_owned()),
     }
 }

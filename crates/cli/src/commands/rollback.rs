@@ -154,8 +154,7 @@ fn suggest_to(mut failure: Failure, argument: Option<ServiceName>) -> Failure {
 
 /// Asks on a terminal if the rollback may not do what the user expects.
 fn confirm_surprises(plans: &mut [RevertPlan], with_staged_secrets: bool) -> Result<(), Failure> {
-    let mut warnings = plans.iter().flat_map(|plan| &plan.warnings);
-    let question = if warnings.any(|it| it.starts_with(RevertPlan::ALSO_ROLLS_BACK)) {
+    let question = if plans.iter().any(api::sentences::also_rolls_back) {
         "roll back the running release"
     } else if plans.iter().any(|plan| plan.follows_undo) {
         "go back a second release"

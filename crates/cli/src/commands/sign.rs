@@ -116,12 +116,8 @@ fn resolve_release(
     }
     let known =
         rollouts.iter().filter_map(|rollout| rollout.target.as_ref()).chain(&status.completed);
-    lookup::release(known.map(|release| &release.id), query, &action, &hint).or_else(|_| {
-        let history =
-            api::v1::HistoryResponse { rollouts: rollouts.to_vec(), ..Default::default() };
-        let found = lookup::known_releases(Some(status), &history, query, &action, &hint)?;
-        Ok(lookup::only(&found, query, &action)?.id.clone())
-    })
+    // A commit is only the pusher's label, so it must not choose what is signed.
+    lookup::release(known.map(|release| &release.id), query, &action, &hint)
 }
 
 fn show(statement: &Statement, status: &ServiceStatus, rollouts: &[Rollout]) {

@@ -17,7 +17,7 @@ use super::{
 use crate::{args::Start, failure::Failure, render::Done};
 
 pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failure> {
-    let services = context.select(&args.service_arg, |_| true).await?;
+    let services = context.select_defined(&args.service_arg).await?;
     let mut running = Vec::new();
     let statuses = context.service_statuses(&services).await?;
     for service in &services {

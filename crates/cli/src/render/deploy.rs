@@ -1,23 +1,20 @@
 //! A watch's output besides events: the rollout's blockers, the services that are live, and the
 //! skipped hosts.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Instant,
-};
+use std::{collections::BTreeSet, time::Instant};
 
 use api::{
     application::short_commit,
     v1::{
-        Availability, Event, Hold, HostPhase, HostStatus, MigrationWord, PartState, Release,
-        Rollout, RolloutKind, RolloutWord, ServiceStatus, SettledWord, StatusResponse,
-        event::Detail,
+        Event, Hold, HostPhase, HostStatus, PartState, Release, Rollout, RolloutKind, RolloutWord,
+        ServiceStatus, StatusResponse, event::Detail,
     },
 };
 use model::{RolloutId, ServiceName};
 
 use super::{
-    Printer, failure_output::Failures, join_truncated, short, status, timeline::Timeline, warn,
+    Printer, event_filter::EventFilter, failure_output::Failures, join_truncated, short, status,
+    timeline::Timeline, warn,
 };
 
 const MAX_LISTED_HOSTS: usize = 6;
@@ -36,20 +33,17 @@ const IN_PROGRESS_HOLDS: [&str; 7] = [
 pub(super) struct DeployProgress {
     pub(super) started: Instant,
     pub(super) timeline: Timeline,
-    /// Whether routine events are omitted, because the live view shows the same progress.
-    pub(super) is_brief: bool,
+    pub(super) events: EventFilter,
     /// Whether the followed rollout is a restart or a change of secrets.
     is_restart: bool,
     live_services: BTreeSet<String>,
     /// The headline of a successful result, such as "shop is live on h1, h2".
     pub(super) now_live: Option<String>,
-    /// The revision at which each followed rollout has ended, by rollout and service.
-    ends: BTreeMap<(Option<RolloutId>, Option<String>), u64>,
-    /// The service that has first reported the migration's success.
-    migrated: Option<String>,
-    /// The migration events that were printed, by time, host and text.
-    migration_events: BTreeSet<(u64, Option<String>, String)>,
     delayed_hosts: BTreeSet<String>,
+    /// The release of this command's own rollout.
+    pub(super) target: Option<Release>,
+    /// The state of the services and the migration after a failed rollout.
+    pub(super) aftermath: Option<String>,
     pub(super) failures: Failures,
     /// The blockers that were printed, by service, name and host.
     blockers: BTreeSet<(String, String, Option<String>)>,
@@ -60,46 +54,15 @@ impl DeployProgress {
         Self {
             started: Instant::now(),
             timeline: Timeline::default(),
-            is_brief: false,
+            events: EventFilter::default(),
             is_restart: false,
             live_services: BTreeSet::new(),
             now_live: None,
-            ends: BTreeMap::new(),
-            migrated: None,
-            migration_events: BTreeSet::new(),
             delayed_hosts: BTreeSet::new(),
+            target: None,
+            aftermath: None,
             failures: Failures::default(),
             blockers: BTreeSet::new(),
-        }
-    }
-
-    /// Whether an event of other work came after the followed rollout's end.
-    fn is_later(&mut self, event: &Event, followed: Option<RolloutId>) -> bool {
-        let key = (followed, event.service.clone());
-        let revision = event.cursor.unwrap_or_default().revision;
-        if event.rollout.map(RolloutId) != followed {
-            return self.ends.get(&key).is_some_and(|end| *end < revision);
-        }
-        if matches!(event.detail, Some(Detail::RolloutEnded(_))) {
-            self.ends.insert(key, revision);
-        }
-        false
-    }
-
-    /// Whether the result, the live view or another event says the same.
-    fn is_redundant(&mut self, event: &Event) -> bool {
-        match &event.detail {
-            Some(Detail::RolloutEnded(_)) => true,
-            Some(Detail::Migration(moved)) => match moved.state.as_ref().map(|it| it.word()) {
-                Some(MigrationWord::Succeeded) if self.migrated.is_none() => {
-                    self.migrated.clone_from(&event.service);
-                    false
-                }
-                Some(MigrationWord::Succeeded) => self.is_brief || self.migrated != event.service,
-                Some(MigrationWord::Running) => self.is_brief,
-                _ => false,
-            },
-            _ => self.is_brief && is_routine(event),
         }
     }
 }
@@ -121,20 +84,21 @@ impl Printer {
             }
         }
         if self.json {
-            self.event(event);
-        } else if self.details
-            || !(self.deploy.is_later(event, followed) || self.deploy.is_redundant(event))
-        {
-            let mut event = self.deploy.failures.record_event(event);
-            // A migration belongs to the whole push.
-            let is_shared = matches!(event.detail, Some(Detail::Migration(_))) && !self.details;
-            let key = (event.at_ms, event.host.clone(), event.text.clone());
-            if is_shared && !self.deploy.migration_events.insert(key) {
-                return;
-            }
-            event.service = event.service.filter(|_| self.names_services && !is_shared);
-            self.event(&event);
+            return self.event(event);
         }
+
+        if !self.details && !self.deploy.events.admits(event, followed, self.live.is_none()) {
+            return;
+        }
+
+        let mut event = self.deploy.failures.record_event(event);
+        // A migration belongs to the whole push.
+        let is_shared = matches!(event.detail, Some(Detail::Migration(_))) && !self.details;
+        if is_shared && self.deploy.events.is_repetition(&event) {
+            return;
+        }
+        event.service = event.service.filter(|_| self.names_services && !is_shared);
+        self.event(&event);
     }
 
     /// Explains once per host why it is slow to become healthy, or how to continue a rollback if it
@@ -232,16 +196,14 @@ impl Printer {
 
     /// Names the services of a rollout that had completed before the watch, unless its events do.
     pub(crate) fn completed_earlier(&mut self, services: &[ServiceStatus]) {
-        if self.deploy.is_brief && !services.is_empty() {
+        if self.deploy.events.is_brief && !services.is_empty() {
             let (names, commit) = names_and_commit(&Vec::from_iter(services));
             self.deploy.now_live = Some(names.join(", ") + &commit);
         }
     }
 
-    /// Takes effect only on a terminal.
     pub(crate) fn omit_routine_events(&mut self, services: &[ServiceName]) {
-        self.deploy.is_brief =
-            self.live.is_some() && !self.details && !services.iter().any(ServiceName::is_system);
+        self.deploy.events.is_brief = !self.details && !services.iter().any(ServiceName::is_system);
     }
 
     fn report_hosts(&mut self, service: &ServiceStatus) {
@@ -344,23 +306,4 @@ fn live_hosts<'a>(service: &'a ServiceStatus, release: &str) -> Vec<&'a String> 
 
 fn runs(host: &HostStatus, release: &str) -> bool {
     host.current.as_ref().is_some_and(|current| current.id == release)
-}
-
-fn is_routine(event: &Event) -> bool {
-    match &event.detail {
-        Some(Detail::HostSettled(settled)) => settled.end() == SettledWord::Changed,
-        Some(Detail::Availability(changed)) => changed.availability() == Availability::In,
-        None => event.kind == "probation",
-        Some(Detail::RolloutBegan(began)) => began.rollback_of.is_none(),
-        Some(
-            Detail::RolloutMoved(_)
-            | Detail::WaveStarted(_)
-            | Detail::WaveSoaked(_)
-            | Detail::Staged(_)
-            | Detail::HostMoved(_)
-            | Detail::Retiring(_)
-            | Detail::Retired(_),
-        ) => true,
-        _ => false,
-    }
 }

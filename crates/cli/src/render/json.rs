@@ -97,6 +97,7 @@ pub(crate) fn ended(ended: &v1::Ended) -> Value {
         to_object(ended),
         [
             ("item", Some("ended".into())),
+            ("next", Some(super::advise(&ended.next).into())),
             ("outcome", Some(code::<v1::Outcome>(ended.outcome).into())),
             ("exit_code", Some(ended.exit().into())),
             ("superseded_by", rollout_name(ended.superseded_by)),

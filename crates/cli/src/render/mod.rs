@@ -1,11 +1,13 @@
 //! Text and JSON output.
 
 mod access;
+mod aftermath;
 pub(crate) mod audience;
 mod cluster;
 mod database;
 mod deploy;
 mod done;
+mod event_filter;
 mod failure_output;
 mod fleets;
 mod gates;
@@ -211,7 +213,7 @@ impl Printer {
     }
 
     pub(crate) fn hold_help(&mut self, hold: &str, text: &str) {
-        self.print(|| json!({ "name": hold, "text": text }), |_| text.to_owned());
+        self.print(|| json!({ "name": hold, "text": text }), |_| advise(text));
     }
 
     pub(crate) fn status(&mut self, status: &StatusResponse, all: bool) {
@@ -344,6 +346,7 @@ impl Printer {
         waits: bool,
     ) {
         self.omit_routine_events(services);
+        self.deploy.target.clone_from(&pushed.release);
         self.deploy.timeline.includes_request = !pushed.joined;
         pushed.warnings.iter().for_each(|warning| warn(warning));
         if self.json {

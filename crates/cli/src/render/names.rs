@@ -30,6 +30,7 @@ impl Names {
     }
 
     pub(crate) fn add_service(&mut self, service: &ServiceStatus) {
+        service.quarantine.iter().for_each(|it| self.add(&it.release, it.git_rev()));
         self.add_rollouts(service.next.iter().chain(&service.active));
         service.completed.iter().for_each(|it| self.add(&it.id, service.git_rev()));
     }

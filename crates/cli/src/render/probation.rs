@@ -40,7 +40,7 @@ impl Printer {
         } else {
             running.iter().for_each(|(service, text)| self.progress(&format!("{service} {text}")));
         }
-        if let Some(command) = watch_command.filter(|_| !self.deploy.is_brief) {
+        if let Some(command) = watch_command.filter(|_| !self.deploy.events.is_brief) {
             self.progress(&format!("to wait for its end: `{command} --until stable`"));
         }
     }

@@ -3,19 +3,21 @@
 use api::v1::StatusResponse;
 use model::RolloutId;
 
-use super::{ids::short, paint::Paint, stale, table::Table};
+use super::{ids::short, names::Names, paint::Paint, stale, table::Table};
 
 pub(super) fn quarantine(status: &StatusResponse, paint: Paint) -> String {
     let mut text = stale::banner(status, paint);
     let mut table = Table::new(["service", "release", "rollout", "reason"]);
     for service in status.with_system() {
+        let mut names = Names::default();
+        names.add_service(service);
         for entry in &service.quarantine {
             let rollout = entry
                 .rollout
                 .map_or_else(|| "-".to_owned(), |rollout| RolloutId(rollout).to_string());
             table.row([
                 service.service.clone(),
-                short(&entry.release),
+                names.apply(&short(&entry.release)),
                 rollout,
                 entry.reason.clone(),
             ]);

@@ -93,7 +93,7 @@ pub(crate) fn ended(
     ended: &Ended,
     states: &BTreeMap<String, String>,
     is_system: bool,
-    took: Option<String>,
+    summary: Option<String>,
     log_commands: &[&str],
     paint: Paint,
 ) -> String {
@@ -122,8 +122,8 @@ pub(crate) fn ended(
     for failure in &ended.failures {
         let _ = write!(text, "\n{}", failed(failure, is_system, paint));
     }
-    if let Some(took) = took {
-        let _ = write!(text, "\n  {took}");
+    if let Some(summary) = summary {
+        let _ = write!(text, "\n  {summary}");
     }
     for command in log_commands.iter().filter(|_| ended.exit() != 0) {
         let _ = write!(text, "\n  full output: `{command}`");

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use api::v1::{Ended, Event, Gap, StatusResponse, event::Detail};
+use api::v1::{Ended, Event, Gap, Outcome, StatusResponse, event::Detail};
 use model::{RolloutId, ServiceName};
 
 use super::{Printer, advise, ids, json, lay_out, live, paint, status, text};
@@ -35,9 +35,9 @@ impl Printer {
         }
     }
 
-    /// Removes the live view of a good rollout, because its result says the same.
+    /// Removes the live view, because the rollout's result says the same.
     pub(crate) fn erase_live_view(&mut self) {
-        if let Some(live) = self.live.as_mut().filter(|_| self.deploy.is_brief) {
+        if let Some(live) = self.live.as_mut().filter(|_| self.deploy.events.is_brief) {
             live.draw("");
         }
     }
@@ -110,7 +110,15 @@ impl Printer {
                 .summary(started.elapsed(), self.names_services && self.details)
                 .filter(|_| ended.exit() == 0);
             let mut ended = self.deploy.failures.record_result(service, ended);
-            let is_short = ended.exit() == 0 && !self.details;
+            let aftermath = self.deploy.aftermath.take();
+            let is_short = (ended.exit() == 0 || aftermath.is_some()) && !self.details;
+            if aftermath.is_some() {
+                // The events have shown each failure, and the reason repeats the first.
+                ended.failures.retain(|it| !it.tail.is_empty());
+                if ended.rollback_outcome == Some(Outcome::Completed.into()) {
+                    ended.rollback = None;
+                }
+            }
             if is_short {
                 ended.services.clear();
             }
@@ -120,8 +128,14 @@ impl Printer {
             }
 
             let log_commands = self.deploy.failures.commands();
-            let mut text =
-                text::ended(&ended, states, service.is_system(), took, &log_commands, self.paint);
+            let mut text = text::ended(
+                &ended,
+                states,
+                service.is_system(),
+                took.or(aftermath),
+                &log_commands,
+                self.paint,
+            );
             if !is_short {
                 text = format!(
                     "{text}\n  {}",

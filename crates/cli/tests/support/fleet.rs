@@ -206,6 +206,7 @@ pub(crate) fn service() -> ServiceStatus {
             release: "dir-0bad".into(),
             reason: "failed on h1: exited with code 3".into(),
             rollout: Some(30),
+            git_rev: None,
         }],
         migrations: vec![
             migration("dir-1111", MigrationWord::Succeeded, MigrationState::default()),

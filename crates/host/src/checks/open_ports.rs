@@ -15,7 +15,7 @@ use super::{
 };
 
 /// The text that marks a probe failure in which the image listens on another address than expected.
-pub const ELSEWHERE_MARKER: &str = "the image listens on ";
+const ELSEWHERE_MARKER: &str = model::fleet::stored_reason::LISTENS_ELSEWHERE;
 
 /// Says where the instance with the main process `pid` listens, if that is not at `expected`. Does
 /// blocking I/O.

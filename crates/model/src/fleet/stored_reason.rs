@@ -3,6 +3,9 @@
 
 use crate::fleet::{Failure, HostService};
 
+/// Begins the remark that an image listens on another port than its service's.
+pub const LISTENS_ELSEWHERE: &str = "the image listens on ";
+
 /// The reason of a failure, a halt, a quarantine or an outage.
 #[derive(Debug, Clone, Copy)]
 pub struct StoredReason<'a>(pub &'a str);
@@ -16,6 +19,11 @@ impl<'a> StoredReason<'a> {
     #[must_use]
     pub fn is_full_disk(self) -> bool {
         self.0.ends_with(Failure::FULL_DISK)
+    }
+
+    #[must_use]
+    pub fn listens_elsewhere(self) -> bool {
+        self.0.contains(LISTENS_ELSEWHERE)
     }
 
     #[must_use]

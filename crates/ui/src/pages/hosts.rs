@@ -23,7 +23,7 @@ const MAX_SEGMENTS: usize = 24;
 pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let mut groups: BTreeMap<_, Vec<&HostStatus>> = BTreeMap::new();
     for host in &service.hosts {
-        let release = answering(host).map_or("", |it| &it.id);
+        let release = host.answering().map_or("", |it| &it.id);
         groups.entry((condition(host), host.part, release)).or_default().push(host);
     }
     let is_collapsed = |hosts: &[&HostStatus]| {
@@ -126,7 +126,7 @@ fn row(host: &HostStatus, service: &ServiceStatus) -> Markup {
                 (host.host) @if let Some(zone) = &host.zone { " " span.small.muted { (zone) } }
             }
             td { (badge(condition(host))) }
-            td { (widgets::release(answering(host), &service.service)) }
+            td { (widgets::release(host.answering(), &service.service)) }
             td.wide.muted { (shortened(&notes(host).join(" · "))) }
         }
     }
@@ -137,7 +137,7 @@ fn group(hosts: &[&HostStatus], service: &ServiceStatus) -> Markup {
     html! {
         th scope="row" { (count(hosts.len(), "host")) }
         td { (badge(condition(first))) }
-        td { (widgets::release(answering(first), &service.service)) }
+        td { (widgets::release(first.answering(), &service.service)) }
         td.wide.muted {
             details {
                 summary { (rollout_label(first).unwrap_or("names")) }
@@ -198,12 +198,4 @@ fn health_notes(health: &Health) -> Vec<String> {
         health.other.iter().map(|it| format!("also runs {} ({})", short(&it.release), it.step)),
     );
     notes
-}
-
-/// A new release answers before it has soaked, and only then becomes the host's current one.
-fn answering(host: &HostStatus) -> Option<&api::v1::Release> {
-    match (&host.change, host.phase()) {
-        (Some(change), Some(HostPhase::Joining | HostPhase::Soaking)) => change.to.as_ref(),
-        _ => host.current.as_ref(),
-    }
 }

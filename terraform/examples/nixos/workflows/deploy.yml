@@ -32,6 +32,8 @@ jobs:
         run: deployinator-publish --no-channel ./result
       - name: Push and wait
         uses: ./
+        env:
+          DEPLOYINATOR_STRICT: 1
         with:
           agents: ec2:shop
           tls: aws:shop

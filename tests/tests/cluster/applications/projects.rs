@@ -1,5 +1,7 @@
 //! Commands in a project's folder use its services, and refuse those of other applications.
 
+mod failures;
+
 use std::{fs, process::Stdio};
 
 use anyhow::{Result, ensure};
@@ -131,7 +133,7 @@ async fn advice_covers_the_whole_application() -> Result<()> {
     Project::new(&fixture, "v1", "name = 'shop'")?.deploy().await?;
     let shop = Project::new(&fixture, "v2", "name = 'shop'")?;
     shop.deploy().await?;
-    shop.assert_exit("abort shop", 5, &["shop is an application", "(one, two)"]).await?;
+    shop.assert_exit("policy show shop", 5, &["shop is an application", "(one, two)"]).await?;
     shop.assert_exit("status shpo", 5, &["applications: shop"]).await?;
     shop.assert_exit("policy show", 0, &["leaves out web"]).await?;
     shop.assert_exit("rollback one --dry-run", 0, &["this leaves two on"]).await?;
@@ -146,7 +148,7 @@ async fn advice_covers_the_whole_application() -> Result<()> {
     shop.assert_exit("thaw", 0, &[]).await?;
     shop.assert_exit("rollback shop", 5, &["rollback shop --to RELEASE"]).await?;
 
-    let expected = ["logs one two --migration", "two: not changed, because the migration failed"];
+    let expected = ["logs one two --migration", "shop still runs"];
     let text = broken.assert_exit("push . --wait", 1, &expected).await?;
     for once in ["full output", "failed: exit code 1"] {
         assert_eq!(text.matches(once).count(), 1, "{text}");

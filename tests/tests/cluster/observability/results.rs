@@ -77,8 +77,9 @@ async fn joint_push_has_one_result() -> Result<()> {
     assert!(screen(&fixture, "logs one").await?.contains("one h1 │ hello"));
 
     let untouched = "two: not changed, because one failed";
-    expect_exit(&fixture, &[], 0, &push_command(&fixture, "exit 1")?, (1, untouched)).await?;
-    wait_for_output(&fixture, "events", untouched).await?;
+    expect_exit(&fixture, &[], 0, &push_command(&fixture, "exit 1")?, (1, "shop still runs"))
+        .await?;
+    wait_for_output(&fixture, "events --details", untouched).await?;
     receiver.wait_for_message("of shop: rolled back").await?;
     receiver.wait_for_message(untouched).await?;
 

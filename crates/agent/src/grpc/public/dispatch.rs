@@ -357,7 +357,10 @@ impl Dispatcher {
                     .fold(refused, |refused, leader| refusal::with_redirect(leader, refused)))
             }
             Ok((_, Reply::Refused(refused))) => Err(match service {
-                Some(service) => refusal::refused_for_service(&service, &refused),
+                Some(service) => {
+                    let fleet = membership.link.node().state().borrow().clone();
+                    refusals::for_service(&fleet, &service, &refused)
+                }
                 None => refusal::refused(&refused),
             }),
             Ok(committed) => Ok(committed),

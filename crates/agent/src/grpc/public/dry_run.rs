@@ -103,7 +103,7 @@ fn check_rights(
     });
     let fleet = membership.link.node().state().borrow().clone();
     try_mutation(&fleet, mutation)
-        .map_err(|refused| refusal::refused_for_service(&push.service, &refused))
+        .map_err(|refused| super::refusals::for_service(&fleet, &push.service, &refused))
 }
 
 /// Applies the mutation to a copy of the fleet.

@@ -42,7 +42,12 @@ impl Dispatcher {
         }
         let text =
             format!("the application {name} exists, and your role includes none of its services");
-        Err(api::refusal::rejected(text, Some("choose another name in deployinator.toml")))
+        Err(api::refusal::rejected(
+            text,
+            Some(
+                "if it is not yours, choose another name in deployinator.toml; otherwise ask an admin to push this release",
+            ),
+        ))
     }
 
     pub(super) async fn start_push(

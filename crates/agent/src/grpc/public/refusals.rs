@@ -3,6 +3,7 @@
 use api::{Stale, exit::Exit, refusal};
 use model::{
     Revision, RolloutId, ServiceName,
+    fleet::{Fleet, Refusal},
     forming::{self, FormingHold},
 };
 use tonic::{Code, Status};
@@ -65,4 +66,16 @@ pub(crate) fn not_formed_because(holds: &[FormingHold], why: &str) -> Status {
     };
     let text = format!("this agent is not in a cluster yet: {why}");
     refusal::status(Code::Unavailable, Exit::Unavailable, text, Some(&hint))
+}
+
+/// A joint push is refused if any of its services has quarantined the release, and only that one
+/// can lift it.
+pub(super) fn for_service(fleet: &Fleet, service: &ServiceName, refused: &Refusal) -> Status {
+    let mut subject = service;
+    if let Refusal::Quarantined { release, .. } = refused {
+        let holders = fleet.services.iter().filter(|(_, it)| it.quarantine().contains_key(release));
+        subject =
+            holders.map(|(name, _)| name).min_by_key(|name| *name != service).unwrap_or(service);
+    }
+    refusal::refused_for_service(subject, refused)
 }

@@ -101,7 +101,8 @@ fn fenced_commands(page: &str) -> Vec<String> {
 
 /// Splits a command into unquoted words. For alternatives such as `a|b`, keeps the first.
 fn split_args(command: &str) -> Vec<String> {
-    let ends = [" #", "; ", " | ", " > ", " && "].iter().filter_map(|end| command.find(end)).min();
+    let ends =
+        [" #", "; ", " | ", " || ", " > ", " && "].iter().filter_map(|end| command.find(end)).min();
     let command = &command[..ends.unwrap_or(command.len())];
     let mut words = Vec::new();
     let mut word = String::new();
@@ -142,6 +143,14 @@ pub(super) fn parse_error(command: &str) -> Option<String> {
         {
             example.clone_into(value);
         }
+    }
+    if let Some([_, generation]) = words
+        .windows(2)
+        .position(|it| it == ["schema", "set"])
+        .and_then(|at| words.get_mut(at + 1..at + 3))
+        && generation == "r1"
+    {
+        "1".clone_into(generation);
     }
     let error = Arguments::try_parse_from(words).err()?;
     // clap reports `--help` as an error.

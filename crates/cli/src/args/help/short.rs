@@ -17,7 +17,7 @@ const DAILY_OPTIONS: &[(&str, &str)] = &[
     ("restart", "wait reason"),
     ("run", "job host detach"),
     ("watch", "until release timeout"),
-    ("setup", "domain install service file dry-run"),
+    ("setup", "domain install service file"),
     ("recover", "lost from replace-ca keep dry-run"),
     ("remove", "host delete-data dry-run"),
     ("cluster backup", "folder secrets live to"),

@@ -44,13 +44,18 @@ impl Scope {
         let mut others = context.service_statuses(&left_out).await?;
         others.retain(|other| other.completed.as_ref().is_some_and(|it| it.id == release.id));
         left_out.retain(|name| others.iter().any(|other| other.service == name.as_str()));
-        if !left_out.is_empty() {
-            render::warn(&format!(
-                "this leaves {} on {}. To roll back together, name each service with --service",
-                list(&left_out),
-                release.id
-            ));
-        }
+        let Some(other) = others.first() else { return Ok(()) };
+        let names: Vec<_> =
+            self.services.iter().chain(&left_out).map(ServiceName::as_str).collect();
+        render::warn(&format!(
+            "this leaves {} on {}. To roll back together, name {}",
+            list(&left_out),
+            other.version(),
+            match release.application_name().filter(|name| !names.contains(name)) {
+                Some(name) => format!("the application {name}"),
+                None => "each service with --service".to_owned(),
+            }
+        ));
         Ok(())
     }
 }

@@ -65,6 +65,27 @@ impl Context {
         Ok(if services.is_empty() { first } else { services })
     }
 
+    /// Like [`Self::select`], but leaves out the services that the application has dropped.
+    pub(crate) async fn select_defined(
+        &self,
+        argument: &ServiceArg,
+    ) -> Result<Vec<ServiceName>, Failure> {
+        let Some(status) = self.find_application(argument.named.as_ref()).await? else {
+            return self.services(argument.name()).await;
+        };
+        let application = &status.applications()[0];
+        for name in names(&status, |it| it.stopped.is_some() && application.has_dropped(it)) {
+            render::warn(&format!(
+                "{} no longer defines {name}, so it stays stopped. To start it anyway: `deployinator start {name}`",
+                application.title()
+            ));
+        }
+
+        let services = names(&status, |it| !application.has_dropped(it));
+        super::application::check_owner(&status, &services)?;
+        Ok(services)
+    }
+
     /// Adds the fleet's applications to the refusal of an unknown service.
     pub(crate) async fn explain_unknown_service(&self, failure: &mut Failure) {
         let (api::FailureKind::UnknownService(name), None) = (&failure.kind, &failure.fleet) else {

@@ -172,6 +172,13 @@ impl Context {
             let releases =
                 known_releases(Some(service), &history, query, "", "").unwrap_or_default();
             found.extend(releases.into_iter().map(|it| (it.id.clone(), it.clone())));
+            // A quarantine outlasts the history.
+            for entry in
+                service.quarantine.iter().filter(|it| is_same_revision(it.git_rev(), query))
+            {
+                let id = entry.release.clone();
+                found.insert(id.clone(), Release { id, ..Release::default() });
+            }
         }
         if found.keys().all(|id| matches_prefix(id, query)) {
             return Ok(query.to_owned());

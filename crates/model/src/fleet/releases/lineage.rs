@@ -73,7 +73,7 @@ impl Service {
     }
 
     /// The targets of successive plain rollbacks.
-    pub(in crate::fleet) fn rollback_candidates(&self) -> impl Iterator<Item = &Release> {
+    pub fn rollback_candidates(&self) -> impl Iterator<Item = &Release> {
         let earlier =
             self.lineage().into_iter().rev().skip(1).filter(|release| !self.is_ahead(release));
         earlier.filter(|release| {

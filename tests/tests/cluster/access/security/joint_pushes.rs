@@ -80,3 +80,26 @@ async fn called_agent_and_leader_check_each_service() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deployer_cannot_take_the_name_of_another_application() -> Result<()> {
+    let people = "[people.bob]\nrole = 'deployer'\nservices = ['blog']\n";
+    let fixture = TestFleet::headless(1, people)?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
+        .replace("[service.web]", "[service.api]\n[service.blog]\n[service.web]")?;
+    let fixture = start_fleet(fixture).await?;
+    let level = model::fleet::SUPPORTED_LEVEL;
+    fixture.wait_at(0, "the level has risen", |it| it.fleet_level == level).await?;
+    let push = |service: &str, name: &str| -> Result<String> {
+        let root = script_release(&fixture, &format!("{service}-{name}"), "exec sleep 600")?;
+        let manifest = format!("version = 1\nname = '{name}'\n[service.{service}]");
+        fs::write(format!("{root}/deployinator.toml"), manifest)?;
+        Ok(format!("push {root}"))
+    };
+    expect_exit(&fixture, &[], 0, &push("api", "shop")?, (0, "")).await?;
+
+    let bob = person(&fixture, "bob", "bob")?;
+    expect_exit(&fixture, &bob, 0, &push("blog", "shop")?, (5, "the application shop exists"))
+        .await?;
+    expect_exit(&fixture, &bob, 0, &push("blog", "news")?, (0, "")).await.map(drop)
+}

@@ -40,6 +40,10 @@ pub(super) async fn follow(
         } else {
             service_states(context, service.as_str(), id.0).await
         };
+        // The status says nothing about an earlier rollout.
+        if ended.exit() != 0 && (state.was_active || options.outlives_reader) {
+            context.printer.record_aftermath(&state.status);
+        }
         context.printer.ended(&service, ended, &states);
         context.printer.probations(&state.status, id, Some(&watch_command(&service, Some(id))));
         return Ok(ended.exit());
