@@ -78,7 +78,7 @@ impl Record {
 }
 
 impl Restore {
-    pub const DRAIN_REASON: &str = "recover --from has not finished";
+    pub const DRAIN_REASON: &str = "recover --from has not finished, so repeat that command";
 }
 
 /// An unfinished `setup --rebuild`.

@@ -16,7 +16,7 @@ const NO_ANSWER: (&str, &str) = ("the cluster does not answer", "see `deployinat
 /// Marks the hosts as lost, except where a member has taken the name. Returns the summary's lines.
 pub(crate) async fn keep_out(
     session: &Session,
-    hosts: &[HostId],
+    (hosts, is_rebuild): (&[HostId], bool),
     timeout: Duration,
     operator: &Operator,
 ) -> Result<Vec<String>, Failure> {
@@ -28,16 +28,18 @@ pub(crate) async fn keep_out(
     let mut lines = Vec::new();
     for host in hosts.iter().filter(|it| cluster.hosts.iter().all(|own| own.host != it.as_str())) {
         let command = format!("`deployinator recover USER@{host}`");
-        if is_supported || cluster.fleet_level >= since::LOST_HOSTS {
-            if !cluster.lost.contains(&host.to_string()) {
-                mark(session, host, false, operator).await?;
-            }
-            lines.push(format!(
-                "if {host} returns, it gets no vote or work until you run {command}"
-            ));
-        } else {
-            lines.push(format!("below fleet level 7, {host} joins by itself if it returns: then run {command} at once"));
+        let is_marked = is_supported || cluster.fleet_level >= since::LOST_HOSTS;
+        if is_marked && !cluster.lost.contains(&host.to_string()) {
+            mark(session, host, false, operator).await?;
         }
+        lines.push(if is_rebuild {
+            // It is in the old cluster, and never hears of the mark.
+            format!("keep {host} off: it would serve its old data, and run its jobs, until you run {command}")
+        } else if is_marked {
+            format!("if {host} returns, it gets no vote or work until you run {command}")
+        } else {
+            format!("below fleet level 7, {host} joins by itself if it returns: then run {command} at once")
+        });
     }
     Ok(lines)
 }

@@ -179,7 +179,12 @@ async fn save_and_restore_overwrite_nothing() -> Result<()> {
     assert_eq!(archive.metadata()?.permissions().mode() & 0o777, 0o600);
     expect(&save, (64, "already exists")).await?;
     let piped = cli(&fixture, "data save --to - --live --output json").output().await?;
-    assert!(piped.stdout == fs::read(&archive)?, "standard output should have only the archive");
+    // The first two blocks have the label, with the time of the save.
+    let label = api::archive::Label::read(&piped.stdout);
+    assert!(
+        label.is_some() && piped.stdout[1024..] == fs::read(&archive)?[1024..],
+        "standard output should have only the archive"
+    );
     assert!(String::from_utf8(piped.stderr)?.contains(r#""verb":"data save""#));
 
     fs::write(&photo, "second")?;

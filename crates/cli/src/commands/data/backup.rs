@@ -92,9 +92,6 @@ async fn check_and_announce(
 ) -> Result<(), Failure> {
     let Snapshot { state, status, .. } = Snapshot::take(context).await?;
     fleet_level::check_at_least(since::DATA_RESTORES, &status, "--folder")?;
-    if args.secrets {
-        secrets::collect(session, &settings.hosts, &state)?;
-    }
 
     let mut stopped = Vec::new();
     let mut bytes = 0;
@@ -112,6 +109,9 @@ async fn check_and_announce(
         }
     }
     draft::check_space(parent, bytes)?;
+    if args.secrets {
+        secrets::collect(session, &settings.hosts, &state)?;
+    }
 
     if stopped.is_empty() {
         return Ok(());

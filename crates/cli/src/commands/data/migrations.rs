@@ -118,7 +118,10 @@ fn remedy(
     let stop = join(all().map(|it| format!("`deployinator stop {it} --reason restore --wait`")));
     let undo = Vec::from_iter(missing.iter().map(|id| short(id))).join(" --undo ");
     let start = match current {
-        Some(_) => join(all().map(|it| format!("`deployinator start {it} --wait`"))),
+        Some(_) => {
+            let start = join(all().map(|it| format!("`deployinator start {it} --wait`")));
+            format!("{start}, in place of the rollback that it offers")
+        }
         None => "the command that this prints, and push the release with the migration".into(),
     };
     format!(

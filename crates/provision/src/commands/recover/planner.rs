@@ -31,17 +31,19 @@ impl Plan {
         if rebuild::is_needed(survey, args) {
             return rebuild::plan(survey, args);
         }
+        let names = crate::join(hosts.iter().map(|it| &it.name));
         if let Some(new) = bare.first() {
+            let cause =
+                format!("it is not set up, and the fleet still has hosts that answer: {names}");
             let next =
                 format!("omit it, and add it afterwards: `deployinator setup {}`", new.host.ssh);
-            return Err(new.host.refusal("it is not set up, and the fleet still has hosts", &next));
+            return Err(new.host.refusal(&cause, &next));
         }
         if args.from.is_some() {
-            let next = "omit --from. If the history is lost, `deployinator status` then shows how to restore it";
-            return refuse(
-                "a host still has an agent's state, which may be newer than the backup",
-                next,
-            );
+            let text =
+                format!("{names} still has an agent's state, which may be newer than the backup");
+            let next = "if you have just recovered from it, nothing is left to do. Otherwise omit --from: if the history is lost, `deployinator status` then shows how to restore it";
+            return refuse(text, next);
         }
 
         let ca = survey.ca.as_deref();

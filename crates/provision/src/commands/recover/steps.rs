@@ -61,7 +61,7 @@ pub async fn apply(
                 backup,
             )?;
         }
-        return lost_hosts::keep_out(session, &args.lost, args.timeout, operator).await;
+        return lost_hosts::keep_out(session, (&args.lost, true), args.timeout, operator).await;
     }
 
     session.local.record.restore.take_if(|_| plan.survivors.is_empty());
@@ -86,7 +86,7 @@ pub async fn apply(
     }
     session.local.save()?;
     repair_cluster(session, plan, args, operator).await?;
-    let lost = lost_hosts::keep_out(session, &args.lost, args.timeout, operator).await?;
+    let lost = lost_hosts::keep_out(session, (&args.lost, false), args.timeout, operator).await?;
     if let Some(new_ca) = &plan.new_ca {
         replace_ca::finish(session, new_ca).await?;
     }
@@ -131,7 +131,7 @@ async fn rebuild(
         ..common
     };
     let mut lines = finish(session, &setup, operator).await?;
-    lines.extend(lost_hosts::keep_out(session, &args.lost, args.timeout, operator).await?);
+    lines.extend(lost_hosts::keep_out(session, (&args.lost, true), args.timeout, operator).await?);
     Ok(lines)
 }
 

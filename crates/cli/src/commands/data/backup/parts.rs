@@ -113,6 +113,13 @@ async fn locations(context: &Context, service: &ServiceStatus) -> Result<Vec<Loc
             continue;
         }
         let name = host.host.parse().map_err(|error| lookup::invalid_id(&error))?;
+        if host.silent_ms.is_some() {
+            let next = format!(
+                "start it; {}. Until then, save other services with `deployinator data save SERVICE --to FILE`",
+                provision::lost_host_hint(&name)
+            );
+            return Err(Failure::unavailable(format!("{name} is unreachable"), &next));
+        }
         let location = Location::find(context, service, Some(&name)).await?;
         if location.listing.refuses_save {
             let next = "correct that on the host. If the service requires signatures, a save needs run = true";

@@ -290,6 +290,9 @@ fn admit_repeats_a_failed_first_start() {
 
         fixture.failing_action = "";
         fixture.harness.fleet.level = level;
-        assert_eq!(fixture.submit(WEB, Request::Admit { host: h(2) }), expected);
+        assert_eq!(
+            fixture.submit(WEB, Request::Admit { host: h(2) }) + &fixture.wait(60),
+            expected
+        );
     }
 }
