@@ -2,11 +2,11 @@
 
 use std::{fs, path::Path};
 
-use api::fake::FakeAgent;
+use api::{fake::FakeAgent, v1::StatusResponse};
 
 use crate::support::{
-    Output, command,
-    operators::{agent, assert_contains},
+    Output, command, fleet,
+    operators::{agent, agent_with_statuses, assert_contains},
     wait_for_exit,
 };
 
@@ -99,14 +99,15 @@ async fn fleet_can_be_replaced_and_bad_file_gets_hint() {
 async fn advice_names_the_fleet_that_has_failed() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
-    let leaderless = api::v1::StatusResponse {
+    let leaderless = StatusResponse {
         stale: true,
         stale_reason: "no leader answers; no answer from h2, h3".into(),
         missing: vec!["h2".into(), "h3".into()],
-        ..crate::support::fleet::status()
+        ..fleet::status()
     };
-    let staging = crate::support::operators::agent_with_statuses(vec![leaderless]).await;
-    let prod = agent().await;
+    let staging = agent_with_statuses(vec![leaderless]).await;
+    let current = StatusResponse { fleet_level: 3, ..fleet::status() };
+    let prod = agent_with_statuses(vec![current]).await;
     add_fleet(home, "staging", &staging).await;
     add_fleet(home, "prod", &prod).await;
 

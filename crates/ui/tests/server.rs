@@ -497,7 +497,10 @@ async fn overview_shows_failed_and_stalled_jobs() {
         async |fixture| {
             let page = fixture.wait_for("", "Job mail failed").await;
             assert!(page.contains("Job sync cannot start"), "{page}");
-            assert!(page.contains("2 jobs need action"), "{page}");
+            assert!(
+                page.contains("<title>Needs action") && page.contains("problems in web"),
+                "{page}"
+            );
 
             let page = fixture.wait_for("services/web", "web: Job mail failed").await;
             assert!(page.contains("emblem warn"), "{page}");

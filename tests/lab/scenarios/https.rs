@@ -268,7 +268,7 @@ async fn closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()
         let load = internet.start_load();
         user.setup("--service web --fast", 0).await?;
         load.assert_no_failures("setup --fast", 1)?;
-        assert_contains(&user.cli("push ./two --wait", 0).await?, &["starting: beside", "web is live"])?;
+        assert_contains(&user.cli("push ./two --wait --details", 0).await?, &["starting: beside", "web is live"])?;
         user.cli("rollback --urgent --wait", 0).await?;
         ensure!(internet.get(SITE)? == "one 200");
         load.assert_no_failures("an update and a rollback", 0)?;

@@ -81,6 +81,7 @@ impl Printer {
             self.deploy.timeline.record(event);
             if let Some(Detail::RolloutBegan(began)) = &event.detail {
                 self.deploy.is_restart = began.kind() == RolloutKind::Restart;
+                self.deploy.events.is_push = began.kind() == RolloutKind::Push;
             }
         }
         if self.json {

@@ -14,6 +14,7 @@ pub(super) struct EventFilter {
     pub(super) is_brief: bool,
     /// The last state of the followed rollout's migration.
     pub(super) migration: Option<MigrationWord>,
+    pub(super) is_push: bool,
     /// The service that has first reported a migration's success.
     migrated: Option<String>,
     /// The revision at which each followed rollout has ended, by rollout and service.
@@ -87,6 +88,8 @@ impl EventFilter {
             Some(Detail::RolloutBegan(began)) if began.rollback_of.is_some() => {
                 self.is_brief && !self.rollbacks.insert(event.rollout)
             }
+            // The advice after a push says so.
+            _ if event.kind == "quarantined" => self.is_brief && self.is_push,
             _ => self.is_brief && is_routine(event),
         }
     }
@@ -112,8 +115,6 @@ fn is_routine(event: &Event) -> bool {
         Some(Detail::HostSettled(settled)) => {
             matches!(settled.end(), SettledWord::Changed | SettledWord::Reverted)
         }
-        // The result mentions these.
-        _ if event.kind == "quarantined" => true,
         None => event.kind == "probation",
         Some(Detail::Availability(changed)) => changed.availability() == Availability::In,
         Some(

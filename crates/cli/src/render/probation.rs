@@ -18,7 +18,7 @@ impl Printer {
         watch_command: Option<&str>,
     ) {
         if let Some(now_live) = self.deploy.now_live.take() {
-            self.progress(&now_live);
+            self.progress(&format!("{push} completed: {now_live}"));
         }
 
         let mut running = Vec::new();
@@ -65,6 +65,9 @@ impl Printer {
             ),
             None => "see what ended it: `deployinator events`".to_owned(),
         };
+        let aftermath =
+            self.deploy.aftermath.take().map(|it| format!("\n  {}", self.with_commits(&it)));
+        let result = result.to_owned() + &aftermath.unwrap_or_default();
         self.print(json, |paint| match exit {
             Exit::Done => paint.good(&summary),
             _ => format!("{}{result}\n  next: {next}", paint.bad(&summary)),

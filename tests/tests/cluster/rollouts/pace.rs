@@ -31,8 +31,14 @@ async fn start_fleet(hosts: usize, first: &Recipe) -> Result<TestFleet> {
 }
 
 async fn push(fixture: &TestFleet, recipe: &Recipe, expected: (i32, &str)) -> Result<String> {
-    expect_exit(fixture, &[], 0, &format!("push {} --wait", fixture.release(recipe)?), expected)
-        .await
+    expect_exit(
+        fixture,
+        &[],
+        0,
+        &format!("push {} --wait --details", fixture.release(recipe)?),
+        expected,
+    )
+    .await
 }
 
 /// A release whose `bin/serve` begins with these commands.

@@ -85,9 +85,14 @@ async fn hanging_release_goes_back() -> Result<()> {
 
     let early = "watch web --until stable --timeout 15s";
     expect_exit(&fixture, &[], 0, early, (75, "the probation continues")).await?;
-    let output =
-        expect_exit(&fixture, &[], 0, "watch web --until stable", (1, "web stopped answering"))
-            .await?;
+    let output = expect_exit(
+        &fixture,
+        &[],
+        0,
+        "watch web --until stable --details",
+        (1, "web stopped answering"),
+    )
+    .await?;
     let (_, rollback) = output.split_once("rollback to").context(output.clone())?;
     assert!(rollback.contains("starting: beside"), "{output}");
     run_ok(&fixture, &[0], "status --check").await.map(drop)

@@ -351,7 +351,14 @@ pub(crate) fn with_earlier_release(
         return services;
     }
     let (new, others): (Vec<_>, Vec<_>) = services.into_iter().partition(is_new);
-    for name in new {
+    let target =
+        others.iter().find_map(|name| status.service(name.as_str())?.rollback_target.as_ref());
+    // In a split application, a service may have gone back already.
+    let is_there = |name: &ServiceName| {
+        let completed = status.service(name.as_str()).and_then(|it| it.completed.as_ref());
+        completed.zip(target).is_some_and(|(own, target)| own.id == target.id)
+    };
+    for name in new.iter().filter(|name| !is_there(name)) {
         render::warn(&format!(
             "{name} has no earlier release, so it keeps running this one. To stop it: `deployinator stop {name} --reason WHY`"
         ));

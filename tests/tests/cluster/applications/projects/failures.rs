@@ -132,18 +132,24 @@ async fn advice_after_a_failed_rollback_moves_all_services() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn status_and_rollback_agree_on_a_split_application() -> Result<()> {
     let fixture = start(None).await?;
-    let shop = Shop::deployed(&fixture, 2).await?;
-    shop.run("rollback one --wait", 0, &["leaves two on cccccc2"]).await?;
+    let shop = Shop::deployed(&fixture, 3).await?;
+    shop.run("rollback one --wait", 0, &["leaves two on cccccc3"]).await?;
 
-    let split = ["shop is split: one runs cccccc1, two runs cccccc2"];
+    let split = ["shop is split: one runs cccccc2, two runs cccccc3"];
     let status = shop.run("status --check", 0, &split).await?;
     assert!(!status.contains("no problems"), "{status}");
     let refusal = shop.run("rollback shop", 5, &split).await?;
     assert_eq!(advice(&status, "rollback")?, advice(&refusal, "rollback")?);
 
     shop.run(&format!("{} --wait", advice(&status, "rollback")?), 0, &[]).await?;
-    assert_eq!(shop.versions()?, "11");
+    assert_eq!(shop.versions()?, "22");
     assert!(!shop.run("status", 0, &[]).await?.contains("split"));
+
+    // Without an earlier release for `one`, a plain rollback reunites them.
+    shop.run("rollback one --wait", 0, &[]).await?;
+    let reunion = shop.run("rollback shop --wait", 0, &[]).await?;
+    assert!(!reunion.contains("stop one"), "{reunion}");
+    assert_eq!(shop.versions()?, "11");
     Ok(())
 }
 

@@ -73,7 +73,12 @@ pub(super) async fn follow(
         }
         (Probation::INTERRUPTED, _) => Exit::Superseded,
         (_, Some(rollback)) => {
-            follow_rollback(context, options, state, RolloutId(rollback)).await?
+            let exit = follow_rollback(context, options, state, RolloutId(rollback)).await?;
+            // The status says nothing about an earlier rollback.
+            if state.seen_on_probation.contains(&push.0) {
+                context.printer.record_aftermath(&state.status);
+            }
+            exit
         }
         (_, None) => Exit::RollbackFailed,
     };
