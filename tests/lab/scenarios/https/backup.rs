@@ -127,7 +127,7 @@ async fn admin_with_the_ca_comes_back_without_saved_secrets() -> Result<()> {
         // A host that only SSH cannot reach must keep its fleet, and this machine its CA.
         let recover = "recover h2 --lost h1 --from backup --yes";
         assert_contains(&user.cli_over_ssh(recover, 5).await?, &["h1"])?;
-        user.shell(0, "systemctl stop 'ssh*'")?;
+        user.shell(0, "systemctl stop lab-sshd")?;
         user.run_script("mv .config/deployinator/setup/prod/ca/ca.key offline.key", 0).await?;
         let refusal = user.cli_over_ssh(&format!("{recover} --replace-ca"), 5).await?;
         assert_contains(&refusal, &["still answers"])?;

@@ -1,4 +1,4 @@
-"""A site that stores each POST in SQLite and PostgreSQL, and shows what it has."""
+"""Stores each POST in SQLite and PostgreSQL, and shows what they have."""
 
 import http.server
 import os
@@ -12,9 +12,10 @@ postgres = psycopg2.connect(os.environ["DATABASE_URL"])
 postgres.close()
 
 
-def both(statement):
+def both(statement: str) -> list[object]:
     results = []
-    for db in sqlite3.connect("storage/db"), psycopg2.connect(os.environ["DATABASE_URL"]):
+    url = os.environ["DATABASE_URL"]
+    for db in sqlite3.connect("storage/db"), psycopg2.connect(url):
         cursor = db.cursor()
         cursor.execute(statement)
         results.append(cursor.description and cursor.fetchone()[0])
@@ -24,13 +25,14 @@ def both(statement):
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
-        body = f"{table} {both(f'SELECT count(*) FROM {table}')} {both('SELECT count(*) FROM one')}"
+    def do_GET(self) -> None:
+        newest = both(f"SELECT count(*) FROM {table}")
+        body = f"{table} {newest} {both('SELECT count(*) FROM one')}"
         self.send_response(200)
         self.end_headers()
         self.wfile.write(body.encode())
 
-    def do_POST(self):
+    def do_POST(self) -> None:
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
         both("INSERT INTO one VALUES (1)")
         self.do_GET()
@@ -40,4 +42,5 @@ table = pathlib.Path("table").read_text().strip()
 if sys.argv[1:] == ["migrate"]:
     both(f"CREATE TABLE {table} (id integer)")
 else:
-    http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+    address = ("", int(os.environ["PORT"]))
+    http.server.ThreadingHTTPServer(address, Handler).serve_forever()
