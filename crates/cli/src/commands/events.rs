@@ -32,7 +32,7 @@ async fn print(context: &mut Context, args: Events) -> Result<u8, Failure> {
         match step {
             Step::Item(Item::Event(event)) if is_foreign(event.service()) => (),
             Step::Item(Item::Event(event)) if context.json || context.printer.details => {
-                print_event(context, event).await
+                print_event(context, event).await;
             }
             Step::Item(Item::Event(event)) => {
                 if let Some(event) = summary.condense(context, event).await {

@@ -49,7 +49,7 @@ pub fn replace_key(
 
     let certificate = certify(local, &authority, (Kind::Host, &name), &public, days)?;
     let write = Request::private(format!("{folder}/.new/tls.crt"), &certificate);
-    let requests = [&[write, Request::InstallKey { folder }], last.as_slice()].concat();
+    let requests = Vec::from_iter([write, Request::InstallKey { folder }].into_iter().chain(last));
     session.run(&host.ssh, "install the certificate", &requests)?;
 
     // `ca host` finds the public key here. 0.3.0 has also left the private one.
