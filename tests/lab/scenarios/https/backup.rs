@@ -117,6 +117,8 @@ async fn one_backup_brings_everything_back() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_with_the_ca_comes_back_without_saved_secrets() -> Result<()> {
     run_scenario(3, async |user: &mut Workstation| {
+        // A rebuild installs packages.
+        let _internet = Internet::start(user, 0).await?;
         user.setup("h1 --service web --port 8080", 0).await?;
         user.run_script(NOTES, 0).await?;
         let saved = user.cli("cluster backup --folder nightly --live", 0).await?;
