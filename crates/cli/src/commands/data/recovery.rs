@@ -162,18 +162,25 @@ impl Recovery<'_> {
         let Some(archive) = self.backup.index.archives.iter().find(has_service) else {
             return Ok(());
         };
+        if chosen.iter().any(has_service) {
+            return Ok(());
+        }
         let service = self.status(name).await?;
-        let is_admitted = service.host(self.host.as_str()).is_some_and(|it| it.parked.is_none());
-        if is_admitted || chosen.iter().any(has_service) {
+        let is_drained = service.host(self.host.as_str()).is_none_or(|it| it.parked.is_some());
+        // The service may also have started before the drain, with empty folders.
+        if !is_drained && self.has_happened(slice::from_ref(name), is_admission).await? {
             return Ok(());
         }
 
         let text =
             format!("the folders of {name} are only in {}, which is not restored", archive.file);
-        let next = format!(
-            "copy them to the host yourself, and start it: `deployinator hosts admit {} --service {name}`",
-            self.host
+        let target = format!("{} --service {name}", self.host);
+        let mut next = format!(
+            "copy them to the host yourself, and start it: `deployinator hosts admit {target}`"
         );
+        if !is_drained {
+            next = format!("stop it with `deployinator hosts drain {target} --wait`, {next}");
+        }
         Err(Failure::failed(text, &next))
     }
 
@@ -194,7 +201,10 @@ impl Recovery<'_> {
         let service = self.status(name).await?;
         let host = service.host(self.host.as_str()).cloned().unwrap_or_default();
         // Only a restore makes this host the data host.
-        if !host.stands_by && (service.data_host.is_some() || self.was_restored(archive).await?) {
+        if !host.stands_by
+            && (service.data_host.is_some()
+                || self.has_happened(&archive.services, is_restore).await?)
+        {
             warn(&format!("{name} keeps the data that was already restored"));
             return Ok(());
         }
@@ -218,13 +228,17 @@ impl Recovery<'_> {
         self.session.local.save()
     }
 
-    /// Whether an operator, or an interrupted run, has restored these folders since the rebuild.
-    async fn was_restored(&self, archive: &DataArchive) -> Result<bool, Failure> {
+    /// Whether one of the services has had such an event since the rebuild.
+    async fn has_happened(
+        &self,
+        services: &[ServiceName],
+        test: fn(&EventKind) -> bool,
+    ) -> Result<bool, Failure> {
         let state = backup::state_of(&self.context.client.backup().await?.1)?;
         Ok(state.events.iter().any(|event| {
-            matches!(&event.kind, EventKind::DataRestore { restore } if restore.error.is_none())
+            test(&event.kind)
                 && event.revision > self.backup.state.revision
-                && event.service.as_ref().is_some_and(|it| archive.services.contains(it))
+                && event.service.as_ref().is_some_and(|it| services.contains(it))
         }))
     }
 
@@ -323,5 +337,33 @@ impl Recovery<'_> {
         self.wait_for_release(name).await?;
         let pending = |status: &_| location::starting(status, &self.host, slice::from_ref(name));
         wait::until(self.context, name.as_str(), Some(self.timeout), pending).await
+    }
+}
+
+fn is_restore(event: &EventKind) -> bool {
+    matches!(event, EventKind::DataRestore { restore } if restore.error.is_none())
+}
+
+/// A save also drains and admits its host, which is no operator's choice.
+fn is_admission(event: &EventKind) -> bool {
+    let EventKind::OperatorAction { action, by } = event else { return false };
+    action == "admit" && by.name != Operator::DATA_TRANSFER
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_operator_admits_a_service_without_its_folders() {
+        for (action, name, expected) in [
+            ("admit", "ann", true),
+            ("drain", "ann", false),
+            ("admit", Operator::DATA_TRANSFER, false),
+        ] {
+            let by = Operator::new(name, "");
+            let event = EventKind::OperatorAction { action: action.into(), by };
+            assert_eq!(is_admission(&event), expected, "{action} by {name}");
+        }
     }
 }
