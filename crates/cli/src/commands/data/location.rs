@@ -36,6 +36,7 @@ pub(super) struct Location {
     /// The services that were drained on this host before the command.
     drained: Vec<String>,
     is_stuck: bool,
+    has_release: bool,
 }
 
 impl Location {
@@ -69,6 +70,7 @@ impl Location {
             host: found.host.parse().map_err(|error| lookup::invalid_id(&error))?,
             stands_by: found.stands_by,
             is_stuck: found.phase() == Some(HostPhase::Stuck) && service.stopped.is_none(),
+            has_release: service.completed.is_some() && !listing.lacks_release,
             client,
             target: v1::DataTarget { service: service.service.clone(), host: found.host.clone() },
             listing,
@@ -86,6 +88,11 @@ impl Location {
             return std::slice::from_ref(&self.target.service);
         }
         &self.listing.services
+    }
+
+    /// Whether the host was kept from starting the service until its data is back.
+    pub(super) fn awaited_data(&self, service: &str) -> bool {
+        self.stands_by || (!self.has_release && self.drained.iter().any(|it| it == service))
     }
 
     /// The approximate size of an archive, or 0 if measuring takes too long.

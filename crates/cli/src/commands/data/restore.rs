@@ -127,7 +127,7 @@ pub(super) async fn replace_folders(
 
 /// A push halts at its staging deadline if it has had no host until then.
 async fn resume_waiting_push(context: &Context, target: &Location) -> Result<(), Failure> {
-    for name in target.service_names() {
+    for name in target.service_names().iter().filter(|it| target.awaited_data(it)) {
         let status = context.client.status(None).await?;
         let push = status.service(name).and_then(|it| it.active.as_ref());
         if push.is_some_and(|it| {

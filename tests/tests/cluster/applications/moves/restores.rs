@@ -1,5 +1,9 @@
 //! Restores that meet newer code, and moves that cannot work.
 
+use std::net::TcpListener;
+
+use demo::{fleet::SERVICE_PORT, programs::Released};
+
 use super::*;
 use crate::observability::notifications::receiver::Receiver;
 
@@ -123,6 +127,53 @@ async fn move_without_a_grant_stops_nothing() -> Result<()> {
     expect(&fixture, "secrets revoke h2 --service web --yes", 0).await?;
     assert!(expect(&fixture, "data move web --to h2 --yes", 5).await?.contains("secrets grant h2"));
     assert!(!expect(&fixture, "events", 0).await?.contains("move requested"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn move_to_a_taken_port_stops_nothing() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, NOTES).await?;
+    let _taken = TcpListener::bind((fixture.fleet.agents[1].address.ip(), SERVICE_PORT))?;
+    let output = expect(&fixture, "data move web --to h2 --yes", 5).await?;
+    assert!(output.contains("web would not start") && output.contains("port"), "{output}");
+    assert!(!expect(&fixture, "events", 0).await?.contains("move requested"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn restore_leaves_an_unrelated_halt_alone() -> Result<()> {
+    let fixture = saved_fleet("").await?;
+    for (command, code) in [
+        ("policy set deadlines.stage=5s --service web --yes", 0),
+        ("hosts drain h1 --service web --wait", 0),
+        ("push ./two --wait", 3),
+        ("data restore web --from night.tar --yes", 0),
+    ] {
+        expect(&fixture, command, code).await?;
+    }
+    assert!(!expect(&fixture, "events --details", 0).await?.contains("the data is restored"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the last release"]
+async fn last_release_restores_a_labelled_archive() -> Result<()> {
+    let new = saved_fleet("").await?;
+    let mut old = TestFleet::headless(1, "")?;
+    AgentCommand::new(old.agent_program(), &old.fleet.agents[0].config)
+        .replace("probe = { kind = \"http\", path = \"/healthz\" }", "")?;
+    old.fleet.agents[0].program = Some(Released::LAST.agent()?);
+    old.fleet.start_all()?;
+    wait_for_output(&old, "cluster show", &format!("level {}", Released::LAST.level)).await?;
+    old.set_policy("").await?;
+    push(&old, "one", EXCLUSIVE).await?;
+
+    let archive = new.dir().join("night.tar");
+    expect(&old, &format!("data restore web --from {} --yes", archive.display()), 0).await?;
+    assert_eq!(fs::read_to_string(stored(&old, 0, "order"))?, "paid");
+    assert_eq!(fs::read_dir(stored(&old, 0, ""))?.count(), 1);
     Ok(())
 }
 
