@@ -89,8 +89,15 @@ pub(super) fn for_hold(fleet: &Fleet, hold: &Hold) -> Advice {
     };
 
     let takes_pushes = |name: &&ServiceName| {
-        fleet.hosts_declaring(name).next().is_some()
-            && fleet.services.get(*name).is_some_and(|it| it.stopped().is_none())
+        let Some(partner) = fleet.services.get(*name) else { return false };
+        // A fix for a dropped service would take its former partners back to old code.
+        let newest =
+            partner.active().and_then(|it| it.target.as_ref()).or(partner.last_completed());
+        let has_dropped_it = newest
+            .is_some_and(|it| it.service(name).is_some() && it.service(&hold.service).is_none());
+        !has_dropped_it
+            && partner.stopped().is_none()
+            && fleet.hosts_declaring(name).next().is_some()
     };
     let partners: Vec<_> = push.services().iter().filter(takes_pushes).cloned().collect();
     for part in &mut advice.0 {

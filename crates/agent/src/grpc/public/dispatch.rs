@@ -338,16 +338,8 @@ impl Dispatcher {
         warrant: Option<&Warrant>,
     ) -> Result<(Revision, Reply), Status> {
         let membership = self.membership()?;
-        let service = if let Mutation::Request { service, .. } = &mutation {
-            Some(service.clone())
-        } else {
-            None
-        };
-        match membership
-            .link
-            .submit_with_warrant(&membership.link.command(mutation), warrant, PROPOSAL_TIMEOUT)
-            .await
-        {
+        let command = membership.link.command(mutation);
+        match membership.link.submit_with_warrant(&command, warrant, PROPOSAL_TIMEOUT).await {
             Ok((_, Reply::Refused(refused @ Refusal::NotAllowed(_)))) if warrant.is_none() => {
                 let refused = refusal::refused(&refused);
                 Err(membership
@@ -356,13 +348,10 @@ impl Dispatcher {
                     .into_iter()
                     .fold(refused, |refused, leader| refusal::with_redirect(leader, refused)))
             }
-            Ok((_, Reply::Refused(refused))) => Err(match service {
-                Some(service) => {
-                    let fleet = membership.link.node().state().borrow().clone();
-                    refusals::for_service(&fleet, &service, &refused)
-                }
-                None => refusal::refused(&refused),
-            }),
+            Ok((_, Reply::Refused(refused))) => {
+                let fleet = membership.link.node().state().borrow().clone();
+                Err(refusals::for_mutation(&fleet, &command.mutation, &refused))
+            }
             Ok(committed) => Ok(committed),
             Err(LinkError::AnswerLost { last }) => {
                 Err(refusals::answer_lost(&last, &stale(&membership).await))

@@ -102,8 +102,8 @@ fn check_rights(
         caller.is_operator_of(it)
     });
     let fleet = membership.link.node().state().borrow().clone();
-    try_mutation(&fleet, mutation)
-        .map_err(|refused| super::refusals::for_service(&fleet, &push.service, &refused))
+    try_mutation(&fleet, mutation.clone())
+        .map_err(|refused| super::refusals::for_mutation(&fleet, &mutation, &refused))
 }
 
 /// Applies the mutation to a copy of the fleet.

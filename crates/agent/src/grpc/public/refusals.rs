@@ -3,7 +3,7 @@
 use api::{Stale, exit::Exit, refusal};
 use model::{
     Revision, RolloutId, ServiceName,
-    fleet::{Fleet, Refusal},
+    fleet::{Fleet, Mutation, Refusal, Request},
     forming::{self, FormingHold},
 };
 use tonic::{Code, Status};
@@ -70,12 +70,22 @@ pub(crate) fn not_formed_because(holds: &[FormingHold], why: &str) -> Status {
 
 /// A joint push is refused if any of its services has quarantined the release, and only that one
 /// can lift it.
-pub(super) fn for_service(fleet: &Fleet, service: &ServiceName, refused: &Refusal) -> Status {
-    let mut subject = service;
-    if let Refusal::Quarantined { release, .. } = refused {
-        let holders = fleet.services.iter().filter(|(_, it)| it.quarantine().contains_key(release));
-        subject =
-            holders.map(|(name, _)| name).min_by_key(|name| *name != service).unwrap_or(service);
-    }
-    refusal::refused_for_service(subject, refused)
+pub(super) fn for_mutation(fleet: &Fleet, mutation: &Mutation, refused: &Refusal) -> Status {
+    let Mutation::Request { service, request, .. } = mutation else {
+        return refusal::refused(refused);
+    };
+    let Refusal::Quarantined { release, .. } = refused else {
+        return refusal::refused_for_service(service, refused);
+    };
+
+    let partners = match request {
+        Request::Push { options, .. } => options.also.as_slice(),
+        Request::Revert(revert) => revert.also.as_slice(),
+        _ => &[],
+    };
+    let has_quarantined = |name: &&ServiceName| {
+        fleet.services.get(*name).is_some_and(|it| it.quarantine().contains_key(release))
+    };
+    let holder = [service].into_iter().chain(partners).find(has_quarantined);
+    refusal::refused_for_service(holder.unwrap_or(service), refused)
 }

@@ -190,6 +190,20 @@ async fn fix_for_a_stuck_service_goes_to_the_whole_application() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn fix_for_a_dropped_service_leaves_its_partners_alone() -> Result<()> {
+    let fixture = start(None).await?;
+    let shop = Shop::deployed(&fixture, 1).await?;
+    shop.run(&shop.push(2, "true", &["one"])?, 0, &[]).await?;
+    shop.break_start(1, "two")?;
+    shop.run("restart two --wait", 2, &["two is out of service"]).await?;
+
+    let status = wait_for_output(&fixture, "status", "push RELEASE").await?;
+    assert_eq!(advice(&status, "push")?, "push RELEASE --service two");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn rollback_names_the_newer_secrets_that_it_keeps() -> Result<()> {
     let fixture = start(None).await?;
     let shop = Shop::deployed(&fixture, 2).await?;
