@@ -38,6 +38,8 @@ async fn fleet_is_selected_by_name_or_default() {
     assert!(unnamed.contains("`deployinator "), "{unnamed}");
     let suggested = unnamed.replace("`deployinator ", "`deployinator --fleet prod ");
     assert_eq!(by_name.out, suggested, "hints should name the selected fleet");
+    let json = run_in(home, &["--fleet", "prod", "status", "--output", "json"]).await.out;
+    assert!(json.contains(r#""command":"deployinator --fleet prod "#), "{json}");
     let list = run_in(home, &["fleets", "list", "--output", "json"]).await;
     let expected =
         format!(r#"{{"fleets":[{{"agents":["{}"],"name":"prod","used":true}}]}}"#, prod.address());

@@ -38,3 +38,9 @@ pub(crate) fn is_from_setup(fleet: &str) -> bool {
 pub(crate) fn advise(message: &str) -> String {
     current().render(&sentences::advice(message))
 }
+
+/// Only selects the fleet, so that each command still matches the API call beside it.
+pub(crate) fn in_own_fleet(message: &str) -> String {
+    let Some(fleet) = current().fleet.clone() else { return message.to_owned() };
+    Audience { fleet: Some(fleet), ..Audience::default() }.render(&sentences::advice(message))
+}

@@ -20,6 +20,8 @@ use model::{RolloutId, ServiceName};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use super::audience::in_own_fleet;
+
 type Object = Map<String, Value>;
 
 /// Serializes a protocol message unchanged.
@@ -164,8 +166,13 @@ fn service(service: &ServiceStatus) -> Value {
 }
 
 pub(super) fn hold(hold: &v1::Hold) -> Value {
+    let mut hold = hold.clone();
+    hold.ends_when = in_own_fleet(&hold.ends_when);
+    for remedy in &mut hold.remedies {
+        remedy.command = in_own_fleet(&format!("`{}`", remedy.command)).trim_matches('`').into();
+    }
     with_fields(
-        to_object(hold),
+        to_object(&hold),
         [("runbook", None), ("needs_person", Some(hold.waits_for_person().into()))],
     )
 }
