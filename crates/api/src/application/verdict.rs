@@ -81,7 +81,7 @@ impl StatusResponse {
         for application in self.applications() {
             all.extend(application.split(self));
             all.extend(application.leftovers().map(|ServiceStatus { service, .. }| Oddity {
-                text: format!("{service} still runs, but {} no longer defines it. To remove it, and keep its data", application.title()),
+                text: format!("{service} still runs, but {} no longer defines it. If it is obsolete, remove it and keep its data", application.title()),
                 command: format!("deployinator remove {service}"),
             }));
         }
@@ -191,6 +191,19 @@ impl ServiceStatus {
     #[must_use]
     pub fn version(&self) -> String {
         super::short_commit(self.git_rev()).unwrap_or_else(|| short(self.release_id()))
+    }
+
+    /// Knows only the releases of the active and the completed push.
+    #[must_use]
+    pub fn commit_of(&self, release: &Release) -> Option<String> {
+        if self.release_id() == release.id {
+            return super::short_commit(self.git_rev());
+        }
+        let active = self.active.as_ref()?;
+        if active.target.as_ref()?.id != release.id {
+            return None;
+        }
+        super::short_commit(&active.provenance.as_ref()?.git_rev)
     }
 
     fn has_failed_push(&self) -> bool {

@@ -126,7 +126,7 @@ fn row(host: &HostStatus, service: &ServiceStatus) -> Markup {
                 (host.host) @if let Some(zone) = &host.zone { " " span.small.muted { (zone) } }
             }
             td { (badge(condition(host))) }
-            td { (widgets::release(host.answering(), &service.service)) }
+            td { (release(host, service)) }
             td.wide.muted { (shortened(&notes(host).join(" · "))) }
         }
     }
@@ -137,13 +137,21 @@ fn group(hosts: &[&HostStatus], service: &ServiceStatus) -> Markup {
     html! {
         th scope="row" { (count(hosts.len(), "host")) }
         td { (badge(condition(first))) }
-        td { (widgets::release(first.answering(), &service.service)) }
+        td { (release(first, service)) }
         td.wide.muted {
             details {
                 summary { (rollout_label(first).unwrap_or("names")) }
                 p.names tabindex="0" { @for host in hosts { span { (host.host) } " " } }
             }
         }
+    }
+}
+
+fn release(host: &HostStatus, service: &ServiceStatus) -> Markup {
+    let release = host.answering();
+    html! {
+        @if let Some(commit) = release.and_then(|it| service.commit_of(it)) { (commit) " " }
+        (widgets::release(release, &service.service))
     }
 }
 

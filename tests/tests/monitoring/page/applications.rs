@@ -135,6 +135,7 @@ impl Site {
             let release = &running[0].release;
             assert!(has_line(&details, &[host, release]), "{details}");
             self.browser.wait_for_text(&format!("#host-{host}"), release).await?;
+            self.browser.wait_for_text(&format!("#host-{host}"), commit).await?;
             self.browser.wait_for_text(&format!("#host-{host}"), "In service").await?;
         }
         Ok(())
