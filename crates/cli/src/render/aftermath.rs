@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::v1::{MigrationWord, Release, ServiceStatus, StatusResponse};
+use api::v1::{MigrationWord, Probation, Release, ServiceStatus, StatusResponse};
 
 use super::{Printer, join_truncated, short};
 
@@ -45,8 +45,11 @@ fn states(status: &StatusResponse) -> Vec<String> {
 }
 
 fn state(service: &ServiceStatus) -> String {
-    let is_previous =
-        |release: &Release| service.completed.as_ref().is_some_and(|it| it.id == release.id);
+    // After a failed probation, the completed release is one that has come back.
+    let has_gone_back = service.probation.as_ref().is_some_and(Probation::has_failed);
+    let is_previous = |release: &Release| {
+        !has_gone_back && service.completed.as_ref().is_some_and(|it| it.id == release.id)
+    };
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for host in service.hosts.iter().filter(|it| it.is_included()) {
         let state = match host.answering() {

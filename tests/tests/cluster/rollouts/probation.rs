@@ -61,7 +61,9 @@ async fn crashing_release_goes_back_once() -> Result<()> {
     wait_for_output(&fixture, "status --details", "is on probation").await?;
 
     start_crashing(&fixture)?;
-    expect_exit(&fixture, &[], 0, "watch web --until stable", (1, "web kept crashing")).await?;
+    let watch = "watch web --until stable";
+    let output = expect_exit(&fixture, &[], 0, watch, (1, "web kept crashing")).await?;
+    assert!(output.contains("web runs dir-"), "{output}");
     assert_serves(&fixture, 2).await?;
 
     expect_exit(&fixture, &[], 0, "rollback --wait", (0, "the fleet has already rolled")).await?;

@@ -90,6 +90,8 @@ impl Summary {
         let client = context.client.without_retries();
         let now = client.status(Some(&name)).await.map_or(0, |it| it.revision);
         self.read_until.insert(service.to_owned(), now.max(revision));
+        // An outdated rollout would seem unfinished, and hide the end of its partners.
+        self.rollouts.retain(|(_, name), _| name != service);
         let history = client.history(&name, 0).await.unwrap_or_default();
         context.printer.names.add_rollouts(history.rollouts.iter());
         self.rollouts
