@@ -18,7 +18,7 @@ use crate::{
     commands::{
         Context, check_quorum, into_service, operator_name,
         shared::{
-            application, fleet_level,
+            application, argument, fleet_level,
             run_console::{self, Masking},
             run_hosts::{self, Hosts},
             scratch,
@@ -151,16 +151,10 @@ async fn find_service(
     check_quorum(&status, "run a job")?;
     fleet_level::check_at_least(since::JOBS, &status, "run --job")?;
     // Another application may have a job of the same name.
-    if named.is_some() || !application::project_services()?.is_empty() {
-        let selected = context
-            .services(
-                status
-                    .services
-                    .iter()
-                    .filter(|_| named.is_some())
-                    .filter_map(|it| it.service.parse().ok()),
-            )
-            .await?;
+    if named.is_some() {
+        application::check_named(&context.client, &argument::names(&status, |_| true)).await?;
+    } else if !application::project_services()?.is_empty() {
+        let selected = context.services(None).await?;
         status.services.retain(|it| selected.iter().any(|name| name.as_str() == it.service));
     }
     let owners = status.services.iter().filter(|it| it.job(job.as_str()).is_some());

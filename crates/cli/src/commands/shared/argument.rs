@@ -141,7 +141,7 @@ pub(crate) fn narrow(mut status: StatusResponse, application: &str) -> StatusRes
     StatusResponse { services, system: None, ..status }
 }
 
-pub(super) fn names(
+pub(crate) fn names(
     status: &StatusResponse,
     keep: impl Fn(&ServiceStatus) -> bool,
 ) -> Vec<ServiceName> {
