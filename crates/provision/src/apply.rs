@@ -67,9 +67,10 @@ impl Change {
         name: &HostId,
         reloads: bool,
     ) -> Result<(), Failure> {
-        for mut edit in self.edits.extract_if(.., |edit| edit.host.name() == *name) {
+        for edit in self.plan.hosts.iter_mut().filter(|edit| edit.host.name() == *name) {
             edit.host.facts.is_refresh_due |= reloads;
             edit.write(session).map_err(incomplete)?;
+            edit.is_written = true;
         }
         Ok(())
     }
@@ -77,7 +78,7 @@ impl Change {
     /// Writes the remaining files, and then the record.
     pub async fn finish(&mut self, session: &mut Session) -> Result<(), Failure> {
         self.write(session, false).map_err(incomplete)?;
-        let changed = self.edits.iter().filter(|it| it.is_change() && it.host.facts.is_running);
+        let changed = self.edits().iter().filter(|it| it.is_change() && it.host.facts.is_running);
         let settings: Vec<_> = changed.map(|edit| &edit.settings).collect();
         if session.members.is_ok() && !settings.is_empty() {
             session.connect().await?;
@@ -87,9 +88,10 @@ impl Change {
             session.restore_policies(&self.plan.record, None).await.map_err(incomplete)?;
         }
 
-        for name in &self.plan.without_front {
-            let gap = readiness::without_front(&self.plan, name);
-            session.warn(&format!("{}; {}", gap.text, gap.next.unwrap_or_default()));
+        if self.plan.covers_fleet {
+            for gap in readiness::sites_without_front(&self.plan.record) {
+                session.warn(&format!("{}; {}", gap.text, gap.next.unwrap_or_default()));
+            }
         }
         self.commit(session)
     }
@@ -100,8 +102,9 @@ impl Change {
         session: &mut Session,
         starts_agents: bool,
     ) -> Result<BTreeSet<String>, Failure> {
-        let Self { edits, plan, planner } = self;
-        for host in &plan.hosts {
+        let Self { plan, planner } = self;
+        let edits = &plan.hosts;
+        for host in edits.iter().filter(|_| plan.covers_fleet) {
             session.progress(&summary::installing(host));
             install_prerequisites(session, host)?;
         }
@@ -117,14 +120,14 @@ impl Change {
         // tell that they are new.
         session.local.record.pending_policies.extend(plan.fast.iter().cloned());
         session.local.record.pending_probations.extend(plan.probation.iter().cloned());
-        record_grants(session, &plan.hosts, &planner.args)?;
+        record_grants(session, edits, &planner.args)?;
         for edit in edits.iter().filter(|edit| edit.host.is_new()) {
             edit.write(session)?;
         }
         // Record the hosts before any agent starts, because a later run must know every host that
         // may be in a cluster.
-        if !plan.hosts.is_empty() {
-            let hosts = plan.hosts.iter().map(|host| recorded_host(session, host)).collect();
+        if plan.covers_fleet && !edits.is_empty() {
+            let hosts = edits.iter().map(|host| recorded_host(session, host)).collect();
             session.local.save_hosts(hosts, &session.extra_agents)?;
         }
 
@@ -155,9 +158,10 @@ impl Change {
     pub(crate) fn commit(&mut self, session: &Session) -> Result<(), Failure> {
         let transaction = &mut self.planner.transaction;
         transaction.record = self.plan.record.clone();
-        transaction
-            .outdated
-            .retain(|name| self.plan.hosts.iter().all(|it| it.host.name() != *name));
+        if self.plan.covers_fleet {
+            let updated = &self.plan.hosts;
+            transaction.outdated.retain(|name| updated.iter().all(|it| it.host.name() != *name));
+        }
         let serial = self.planner.file.as_ref().and_then(|file| file.serial.as_ref());
         let origin =
             serial.map(|it| Origin { admin: session.local.own_admin(), serial: *it.get_ref() });
@@ -189,7 +193,7 @@ fn install_prerequisites(session: &Session, plan: &Edit) -> Result<(), Failure> 
     }
     let mut requests = Vec::from_iter(host.needs_programs().then_some(Request::InstallPrograms));
     requests.extend(plan.setup.accounts.iter().map(|account| Request::AddAccount(account)));
-    requests.extend(install_system_files(&plan.setup.system_files));
+    requests.extend(install_system_files(&host.missing_system_files()));
     if !requests.is_empty() {
         session.run(&host.ssh, "install", &requests)?;
     }

@@ -13,7 +13,11 @@ use crate::{
     inspect::{Inspection, facts::Host},
     options::{Setup, SshArgs},
     plan::{Edit, Findings, Plan, Planner, https::Front},
-    record::{FleetRecord, files::INVENTORY_FILE, view},
+    record::{
+        FleetRecord,
+        files::{INVENTORY_FILE, is_derived},
+        view,
+    },
 };
 
 /// How long a command without `--timeout` waits for the cluster.
@@ -30,9 +34,7 @@ pub enum Scope {
 
 /// A checked and confirmed change.
 pub struct Change {
-    pub edits: Vec<Edit>,
     pub(crate) planner: Planner,
-    /// Has no hosts and no fronts if the change leaves inventories and sites alone.
     pub(crate) plan: Plan,
 }
 
@@ -67,8 +69,9 @@ impl Change {
                     session.warn("Caddy may have outdated ports. Once all hosts answer, run `deployinator setup`");
                 }
                 edits::check(session, &edits)?;
-                let plan = Plan { record: planner.transaction.record.clone(), ..Plan::default() };
-                return Ok(Self { edits, planner, plan });
+                let plan =
+                    Plan { record: planner.stored().clone(), hosts: edits, ..Plan::default() };
+                return Ok(Self { planner, plan });
             }
         };
 
@@ -82,7 +85,7 @@ impl Change {
         let change = planner.into_change(session).await?;
         // An agent rejects a missing account, so those drafts are checked once it exists.
         let (ready, later): (Vec<_>, Vec<_>) =
-            change.edits.iter().partition(|it| it.setup.accounts.is_empty());
+            change.edits().iter().partition(|it| it.setup.accounts.is_empty());
         edits::check(session, ready)?;
         for edit in later.iter().filter(|_| ssh.dry_run) {
             session.warn(&format!(
@@ -91,6 +94,10 @@ impl Change {
             ));
         }
         Ok(change)
+    }
+
+    pub fn edits(&self) -> &[Edit] {
+        &self.plan.hosts
     }
 
     /// The record before the edit.
@@ -113,7 +120,7 @@ impl Change {
 
     /// One line for each key that the edit changes.
     pub fn differences(&self) -> Vec<String> {
-        view::describe(&view::compare(self.before(), &self.planner.transaction.record, true))
+        view::describe(&view::compare(self.before(), self.planner.stored(), true))
     }
 }
 
@@ -124,11 +131,9 @@ fn derive(session: &Session, transaction: &Transaction, host: &Host) -> Result<E
     after.0.extend(host.facts.files.only(INVENTORY_FILE).0);
     if !transaction.outdated.contains(&name) {
         // A site's file changes only together with Caddy's.
-        after.0.retain(|name, _| !crate::record::files::is_derived(name));
+        after.0.retain(|name, _| !is_derived(name));
         let found = host.facts.files.clone().with_only(&after.service_names());
-        after
-            .0
-            .extend(found.0.into_iter().filter(|(name, _)| crate::record::files::is_derived(name)));
+        after.0.extend(found.0.into_iter().filter(|(name, _)| is_derived(name)));
     }
     Edit::new(host.clone(), after, session.local.own_name().as_deref())
 }
@@ -165,6 +170,6 @@ impl Planner {
                 session.warn("only the rules of ufw were changed, and they stay");
             }
         })?;
-        Ok(Change { edits: plan.hosts.clone(), planner: self, plan })
+        Ok(Change { planner: self, plan })
     }
 }

@@ -23,11 +23,10 @@ pub(crate) fn without_programs(hosts: &[Host]) -> Vec<&Host> {
 /// Makes and tests the plan. Except in a dry run, it then copies the programs to a temporary
 /// folder.
 pub(crate) async fn run(session: &Session, planner: &mut Planner) -> Result<Plan, Failure> {
-    let args = &planner.args.clone();
+    let is_dry_run = planner.args.ssh.dry_run;
     let draft = plan_addresses(session, planner).await?;
-    let stored = &planner.transaction.record;
     let comparison =
-        planner.file.as_ref().map(|it| comparison::compare(session, it, stored, &draft));
+        planner.file.as_ref().map(|it| comparison::compare(session, it, planner.stored(), &draft));
     let comparison = comparison.transpose()?;
 
     survey::check_jump_host(session, &draft.hosts).await?;
@@ -37,14 +36,15 @@ pub(crate) async fn run(session: &Session, planner: &mut Planner) -> Result<Plan
     {
         warnings.iter().for_each(|warning| session.warn(&format!("{}: {warning}", host.name())));
     }
-    planner.findings.missing_files = survey::missing_files(session, args, &draft.hosts)?;
+    planner.findings.missing_files = survey::missing_files(session, planner, &draft.hosts)?;
     planner.findings.missing_files.iter().for_each(|warning| session.warn(warning));
-    firewalls::check(session, args, &draft, &planner.findings).await?;
+    firewalls::check(session, planner, &draft).await?;
 
     draft.warnings_to_confirm.iter().for_each(|warning| session.warn(warning));
+    let args = &planner.args;
     let borrows_account = args.user.is_none()
         && draft.hosts.iter().any(|it| it.setup.borrows_account && it.setup.copied_from.is_none());
-    if !args.ssh.dry_run && (borrows_account || !draft.warnings_to_confirm.is_empty()) {
+    if !is_dry_run && (borrows_account || !draft.warnings_to_confirm.is_empty()) {
         session.confirm(if args.hosts.is_empty() {
             "change the hosts"
         } else {
@@ -52,34 +52,36 @@ pub(crate) async fn run(session: &Session, planner: &mut Planner) -> Result<Plan
         })?;
     }
     let reloaded = draft.fronts.iter().filter(|front| front.will_reload()).map(|front| &front.host);
-    reload::confirm(session, reloaded, !args.ssh.dry_run)?;
+    reload::confirm(session, reloaded, !is_dry_run)?;
     if let Some(comparison) = comparison {
         comparison::confirm(session, args, &comparison)?;
         planner.findings.kept = comparison.kept;
     }
 
-    survey::check_packages(session, args, &draft, &mut planner.findings)?;
-    if !args.ssh.dry_run {
-        firewalls::open(session, args, &draft, &mut planner.findings)?;
+    survey::check_packages(session, planner, &draft)?;
+    let opens_ports = draft.hosts.iter().any(|host| host.setup.opens_ports);
+    if !is_dry_run {
+        planner.findings.has_opened_ports = opens_ports;
+        firewalls::open(session, &draft)?;
     }
-    firewalls::check_visitors(session, args, &draft).await;
+    firewalls::check_visitors(session, &draft, is_dry_run).await;
     // Skip the port test in a dry run that would open ports: they are still closed, so the test
     // would fail.
-    let would_open = draft.hosts.iter().any(|host| firewalls::will_open_ports(args, host))
-        && draft.hosts.iter().all(|host| host.setup.forbidden_ports.is_empty());
-    if !(args.ssh.dry_run && would_open) {
+    let would_open =
+        opens_ports && draft.hosts.iter().all(|host| host.setup.forbidden_ports.is_empty());
+    if !(is_dry_run && would_open) {
         for front in &draft.fronts {
-            ports::check(session, &args.https, front, &planner.status, &mut planner.findings)?;
+            ports::check(session, planner, front)?;
         }
     }
     planner.findings.closed_ports.iter().for_each(|warning| session.warn(warning));
-    if args.ssh.dry_run {
+    if is_dry_run {
         return planner.plan();
     }
 
     session.local.initialize()?;
     let bare = without_programs(&planner.hosts);
-    let staged = programs::stage(session, &bare, &planner.programs, draft.fleet_level)?;
+    let staged = programs::stage(session, &bare, &planner.programs, planner.status.fleet_level)?;
     planner.findings.has_old_programs =
         !staged.iter().filter_map(|report| report.get("version")).all(supports_fast_rollouts);
     planner.plan().inspect_err(|_| programs::discard(session, &bare))

@@ -55,17 +55,14 @@ pub(crate) type Inventory = [(HostId, SocketAddr)];
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) record: FleetRecord,
+    /// If not, it has only the selected hosts, and leaves inventories and sites alone.
+    pub(crate) covers_fleet: bool,
     pub(crate) hosts: Vec<Edit>,
     pub(crate) fronts: Vec<Front>,
-    /// Every service already has a release.
-    pub(crate) is_deployed: bool,
-    pub(crate) fleet_level: u32,
     /// The services that get the policy for fast rollouts.
     pub(crate) fast: BTreeSet<ServiceName>,
     /// Those of `fast` that also get a probation.
     pub(crate) probation: BTreeSet<ServiceName>,
-    /// The services whose site has lost its last front host.
-    pub(crate) without_front: BTreeSet<ServiceName>,
     /// Warnings about choices that the user may not expect, and that are hard to change later.
     pub(crate) warnings_to_confirm: Vec<String>,
     /// The summary's lines about new hosts that stand by.
@@ -141,7 +138,7 @@ impl Planner {
     }
 
     /// The record before this run's edits.
-    fn stored(&self) -> &FleetRecord {
+    pub(crate) fn stored(&self) -> &FleetRecord {
         &self.transaction.record
     }
 
@@ -187,21 +184,9 @@ impl Planner {
             }
         }
 
-        let without_front = record.services.iter().filter(|(_, it)| {
-            it.ports.is_some()
-                && !it.hosts.is_empty()
-                && it.site.iter().all(|site| site.fronts.is_empty())
-        });
-        let without_front = without_front.map(|(name, _)| name.clone()).collect();
-        let has_release = |name: &ServiceName| {
-            self.status.service(name.as_str()).is_some_and(|it| it.completed.is_some())
-        };
-        let is_deployed =
-            hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
         let fronts = self.plan_fronts(&record, &hosts)?;
         for host in &mut hosts {
-            (host.setup.openings, host.setup.forbidden_ports) =
-                self.openings(host, &inventory, &fronts);
+            self.plan_firewall(host, &inventory, &fronts);
             let warnings = self.port_warnings(host, &fronts);
             host.setup.warnings.extend(warnings);
         }
@@ -217,15 +202,13 @@ impl Planner {
             .collect();
         Ok(Plan {
             record,
+            covers_fleet: true,
             fronts,
-            without_front,
             warnings_to_confirm,
             standby_notes: self.standby_notes(&hosts),
             fast: self.fast_services(&hosts)?,
             probation: self.new_services(&hosts),
             hosts,
-            is_deployed,
-            fleet_level: self.status.fleet_level,
         })
     }
 
@@ -350,7 +333,6 @@ impl Planner {
         let borrows_account = checks::added_services(host, &settings)
             .any(|(_, it)| checks::borrowed_account(host, it).is_some());
         let setup = HostSetup {
-            system_files: host.missing_system_files(),
             accounts,
             installs_runc,
             borrows_account,
@@ -358,7 +340,7 @@ impl Planner {
             warnings,
             ..HostSetup::default()
         };
-        Ok(Edit { host: host.clone(), after, settings, needs_restart, setup })
+        Ok(Edit { host: host.clone(), after, settings, needs_restart, is_written: false, setup })
     }
 
     /// Starts a new host's record. With flags, it is a copy of the oldest host's, which is returned.

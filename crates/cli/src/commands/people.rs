@@ -45,7 +45,7 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
     let AddPerson { name, key, ssh, .. } = args;
     let mut session = session::existing(context, ssh, FALLBACK_HINT).await?;
     let mut change = plan_addition(&session, args).await.map_err(unchanged)?;
-    let edits = change.edits.clone();
+    let edits = change.edits();
     let folder = session.local.certificates(Kind::Person).join(name.as_str());
     let replaced = stored_key(&folder).filter(|old| key.is_some_and(|new| new != *old));
     let before: BTreeSet<String> =
@@ -55,6 +55,7 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
         .and_then(|edit| edit.settings.people.get(name.as_str()))
         .map(rights)
         .unwrap_or_default();
+    let is_limited = edits.iter().any(|it| !it.settings.people[name.as_str()].services.is_empty());
     if key.is_some() && (replaced.is_some() || (!before.is_empty() && stored(&folder).is_none())) {
         warn(&format!(
             "{name} already exists, with another key. Both keys will have the role {after}, unless the CA was replaced since. If this is another person, use another name"
@@ -81,9 +82,7 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
             "before: {}",
             if before.is_empty() { "no role".into() } else { provision::join(&before) }
         ));
-    if args.services.is_empty()
-        && edits.iter().any(|edit| !edit.settings.people[name.as_str()].services.is_empty())
-    {
+    if args.services.is_empty() && is_limited {
         done = done.line("the limit to services is kept; to remove it, add --all-services");
     }
     if let Some(old) = replaced {
@@ -167,7 +166,7 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Change, Fa
     });
     let change = change.await?;
 
-    for edit in &change.edits {
+    for edit in change.edits() {
         let person = edit.settings.people.get(name.as_str());
         if person.is_none_or(|it| it.role != *role || it.services != services) {
             let cause =
@@ -297,7 +296,7 @@ async fn remove(
             .line(format!("{name} is banned, and removed from fleet {}", session.local.fleet))
     };
     let leftover_files: BTreeSet<String> = change
-        .edits
+        .edits()
         .iter()
         .map(|edit| other_files(edit, &name))
         .filter(|it| !it.is_empty())

@@ -12,18 +12,12 @@ use crate::{
         network::{is_name_reachable, is_reachable},
     },
     join,
-    options::Setup,
-    plan::{Edit, Findings, Plan, Route, https::CADDY_PORTS},
+    plan::{Edit, Plan, Planner, Route, https::CADDY_PORTS},
     resolve,
 };
 
 fn kind(plan: &Edit) -> Option<Kind> {
     plan.host.facts.firewall.as_ref().map(|firewall| firewall.kind)
-}
-
-/// Whether this run adds the rules that the host lacks.
-pub(crate) fn will_open_ports(args: &Setup, plan: &Edit) -> bool {
-    args.open_ports && kind(plan) == Some(Kind::Ufw) && !plan.setup.openings.is_empty()
 }
 
 pub(crate) fn commands(plan: &Edit) -> Vec<String> {
@@ -34,23 +28,17 @@ pub(crate) fn commands(plan: &Edit) -> Vec<String> {
 }
 
 /// The needed ports that the host's firewall will not admit.
-fn closed_ports(args: &Setup, plan: &Edit) -> BTreeSet<u16> {
-    let missing = plan
-        .setup
-        .openings
-        .iter()
-        .filter(|_| !will_open_ports(args, plan))
-        .flat_map(|opening| &opening.ports);
-    missing.chain(&plan.setup.forbidden_ports).copied().collect()
+fn closed_ports(Edit { setup, .. }: &Edit) -> BTreeSet<u16> {
+    let missing = setup.openings.iter().filter(|_| !setup.opens_ports).flat_map(|it| &it.ports);
+    missing.chain(&setup.forbidden_ports).copied().collect()
 }
 
 /// Prints the rules that the user must change. Fails if a test shows that the run cannot succeed
 /// otherwise.
 pub(crate) async fn check(
     session: &Session,
-    args: &Setup,
+    planner: &Planner,
     plan: &Plan,
-    findings: &Findings,
 ) -> Result<(), Failure> {
     let mut lines = Vec::new();
     let mut remedies = BTreeSet::new();
@@ -58,7 +46,7 @@ pub(crate) async fn check(
     for host in &plan.hosts {
         let Some(kind) = kind(host) else { continue };
         let name = host.host.name();
-        if !host.setup.openings.is_empty() && !will_open_ports(args, host) {
+        if !host.setup.openings.is_empty() && !host.setup.opens_ports {
             lines.push(format!(
                 "{name}: {kind} lacks these rules:\n    {}",
                 commands(host).join("\n    ")
@@ -77,8 +65,7 @@ pub(crate) async fn check(
             ));
             remedies.insert("remove or narrow the rule that denies it, which `ufw status numbered` lists; then repeat this command");
         }
-        is_fatal = is_fatal
-            || is_blocked(session, plan, host, &closed_ports(args, host), findings).await?;
+        is_fatal = is_fatal || is_blocked(session, planner, plan, host).await?;
     }
     let text = lines.join("\n  ");
     let next = Vec::from_iter(remedies).join("; ");
@@ -91,18 +78,18 @@ pub(crate) async fn check(
     Ok(())
 }
 
-/// Tests the `closed` ports that a new host or a new domain needs. `https::ports` tests those of
+/// Tests the closed ports that a new host or a new domain needs. `check::ports` tests those of
 /// the services.
 async fn is_blocked(
     session: &Session,
+    planner: &Planner,
     plan: &Plan,
     host: &Edit,
-    closed: &BTreeSet<u16>,
-    findings: &Findings,
 ) -> Result<bool, Failure> {
+    let closed = closed_ports(host);
     let name = host.host.name();
     let agent = host.settings.agent.advertise;
-    let is_direct = findings.routes.get(&name) != Some(&Route::Tunnel);
+    let is_direct = planner.route(&host.host) != Route::Tunnel;
     // The CA can validate a domain without port 80, but visitors need 443.
     let [_, https] = CADDY_PORTS;
     if is_direct
@@ -136,15 +123,15 @@ async fn is_blocked(
 
 /// Warns if this machine cannot reach port 80 or 443 of a new domain, although the host's known
 /// firewall rules allow it. The provider's firewall is a likely cause.
-pub(crate) async fn check_visitors(session: &Session, args: &Setup, plan: &Plan) {
+pub(crate) async fn check_visitors(session: &Session, plan: &Plan, is_dry_run: bool) {
     for host in &plan.hosts {
         let name = host.host.name();
         let fronts = plan.fronts.iter().filter(|front| front.host.name() == name);
         let sites = fronts.flat_map(|front| &front.sites).filter(|site| site.is_requested);
         let is_reported = |port: &u16| {
             let is_pending =
-                args.ssh.dry_run && host.setup.openings.iter().any(|it| it.ports.contains(port));
-            is_pending || closed_ports(args, host).contains(port)
+                is_dry_run && host.setup.openings.iter().any(|it| it.ports.contains(port));
+            is_pending || closed_ports(host).contains(port)
         };
         for domain in sites.flat_map(|site| &site.site.domains) {
             // Test only the first address, because this machine may lack either IPv4 or IPv6.
@@ -162,17 +149,11 @@ pub(crate) async fn check_visitors(session: &Session, args: &Setup, plan: &Plan)
 }
 
 /// Carries out `--open-ports`.
-pub(crate) fn open(
-    session: &Session,
-    args: &Setup,
-    plan: &Plan,
-    findings: &mut Findings,
-) -> Result<(), Failure> {
-    for host in plan.hosts.iter().filter(|host| will_open_ports(args, host)) {
+pub(crate) fn open(session: &Session, plan: &Plan) -> Result<(), Failure> {
+    for host in plan.hosts.iter().filter(|host| host.setup.opens_ports) {
         for command in commands(host) {
             session.progress(&format!("{}: {command}", host.host.name()));
         }
-        findings.has_opened_ports = true;
         let rules: Vec<_> = host
             .setup
             .openings

@@ -3,15 +3,15 @@
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
-use api::{Failure, v1::StatusResponse};
+use api::Failure;
 
 use crate::{
     Report, Request, Session,
     inspect::facts::Host,
     join,
-    options::{Destination, Https},
+    options::Destination,
     plan::{
-        Findings,
+        Planner,
         https::{Backend, Front, FrontSite},
     },
 };
@@ -20,15 +20,14 @@ use crate::{
 /// and else a warning.
 pub(crate) fn check(
     session: &Session,
-    options: &Https,
+    planner: &mut Planner,
     front: &Front,
-    status: &StatusResponse,
-    findings: &mut Findings,
 ) -> Result<(), Failure> {
     let from = front.host.name();
     for site in &front.sites {
         let service = &site.site.service;
-        check_peers(session, options, front, site, findings)?;
+        check_peers(session, planner, front, site)?;
+        let Planner { status, findings, .. } = planner;
         let is_rolling = status.service(service.as_str()).is_some_and(|it| it.active.is_some());
         let closed = closed_ports(session, &front.host, site, is_rolling)?;
         let Some((first, _)) = closed.first() else { continue };
@@ -69,10 +68,9 @@ pub(crate) fn check(
 /// Tests the port to which a front host forwards ACME challenges.
 fn check_peers(
     session: &Session,
-    options: &Https,
+    planner: &mut Planner,
     front: &Front,
     site: &FrontSite,
-    findings: &mut Findings,
 ) -> Result<(), Failure> {
     let from = front.host.name();
     for peer in &site.peers {
@@ -93,11 +91,12 @@ fn check_peers(
             peer.address
         );
         let allow = format!("allow TCP port 80 from {from} on {to}");
-        if (peer.is_new || front.adds_site(site)) && !options.may_be_move() {
+        if (peer.is_new || front.adds_site(site)) && !planner.args.https.may_be_move() {
             let next = format!("{allow}; then run the same command again");
             return Err(Failure::rejected(text, &next));
         }
-        findings.closed_ports.push(format!("{text}, which may get no new certificate: {allow}"));
+        let warning = format!("{text}, which may get no new certificate: {allow}");
+        planner.findings.closed_ports.push(warning);
     }
     Ok(())
 }

@@ -4,23 +4,18 @@ use api::{Exit, Failure, v1::StatusResponse};
 use model::{ReleaseId, ServiceName, fleet::since};
 
 use crate::{
-    Session, collect_all,
-    options::Setup,
-    plan::{Edit, Findings, Plan},
+    Change, Session, collect_all,
+    plan::{Edit, Findings, Planner},
+    record::FleetRecord,
 };
 
 /// Fails unless every named host can run its services, and every site has a front host.
-pub(crate) async fn check(
-    session: &Session,
-    args: &Setup,
-    plan: &Plan,
-    findings: &Findings,
-) -> Result<(), Failure> {
+pub(crate) async fn check(session: &Session, change: &Change) -> Result<(), Failure> {
+    let Change { planner: Planner { args, findings, .. }, plan } = change;
     let status = session.client.status(None).await?;
     let named: Vec<&Edit> =
         plan.hosts.iter().filter(|it| args.hosts.contains(&it.host.ssh)).collect();
-    let mut gaps: Vec<Failure> =
-        plan.without_front.iter().map(|name| without_front(plan, name)).collect();
+    let mut gaps = sites_without_front(&plan.record);
     gaps.extend(findings.missing_files.iter().map(|text| Failure::new(Exit::Failed, text, None)));
     gaps.extend(named.iter().filter_map(|host| without_runc(host, &status, findings)));
     if status.fleet_level >= since::SECRETS && !named.is_empty() {
@@ -42,8 +37,16 @@ pub(crate) async fn check(
     })
 }
 
-pub(crate) fn without_front(plan: &Plan, service: &ServiceName) -> Failure {
-    let remedy = match plan.record.site(service) {
+/// A failure for each site that has lost its last front host.
+pub(crate) fn sites_without_front(record: &FleetRecord) -> Vec<Failure> {
+    let has_balancer = |name: &&ServiceName| record.services[*name].ports.is_some();
+    let is_down = |name: &&ServiceName| record.site(name).is_none_or(|it| it.fronts.is_empty());
+    let names = record.placed_services().filter(has_balancer).filter(is_down);
+    names.map(|name| without_front(record, name)).collect()
+}
+
+fn without_front(record: &FleetRecord, service: &ServiceName) -> Failure {
+    let remedy = match record.site(service) {
         Some(_) => "move the site: `deployinator recover --front NAME`".to_owned(),
         None => format!(
             "set the site up again, and omit --directives only if it had none: `deployinator setup --service {service} --domain DOMAIN --install --directives FILE`"

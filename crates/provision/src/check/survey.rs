@@ -9,8 +9,7 @@ use crate::{
     apply::packages,
     collect_all,
     inspect::network::{accepts, is_name_reachable},
-    options::Setup,
-    plan::{Edit, Findings, Plan, Route, https::Front},
+    plan::{Edit, Plan, Planner, Route, https::Front},
 };
 
 /// Whether a new fleet must stay on IPv6, at which SSH arrives, because its hosts cannot reach each
@@ -120,10 +119,10 @@ pub(crate) async fn check_jump_host(session: &Session, plans: &[Edit]) -> Result
 /// Refuses a front host that cannot get Caddy, and notes the hosts that cannot get runc.
 pub(crate) fn check_packages(
     session: &Session,
-    args: &Setup,
+    planner: &mut Planner,
     plan: &Plan,
-    findings: &mut Findings,
 ) -> Result<(), Failure> {
+    let Planner { args, findings, .. } = planner;
     let checked = plan.hosts.iter().map(|Edit { host, setup, .. }| {
         let front = plan.fronts.iter().find(|front| front.host.name() == host.name());
         let mut names = front.map(Front::packages).unwrap_or_default();
@@ -157,7 +156,7 @@ pub(crate) fn check_packages(
 /// Describes the files that a named host's configuration refers to, and that the host lacks.
 pub(crate) fn missing_files(
     session: &Session,
-    args: &Setup,
+    planner: &Planner,
     plans: &[Edit],
 ) -> Result<Vec<String>, Failure> {
     let find = |plan: &Edit, paths: &BTreeSet<String>| -> Result<BTreeSet<String>, Failure> {
@@ -172,7 +171,7 @@ pub(crate) fn missing_files(
             .collect())
     };
     let mut lines = Vec::new();
-    for plan in plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh)) {
+    for plan in plans.iter().filter(|plan| planner.args.hosts.contains(&plan.host.ssh)) {
         let mut paths = plan.after.paths();
         paths.retain(|path| !path.starts_with(crate::record::files::TLS_DIR));
         let mut absent = &paths - &find(plan, &paths)?;

@@ -108,23 +108,13 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     let backup =
         if args.rebuild { rebuild::begin(session, args).await.map_err(unchanged)? } else { None };
     let mut change = prepare(session, args, file).await.map_err(unchanged)?;
-    let kept = std::mem::take(&mut change.planner.findings.kept);
     if args.ssh.dry_run {
-        let mut summary = summary::dry_run(&session.local, args, &change.plan);
-        summary.details.extend(kept);
-        return Ok(summary);
+        return Ok(summary::dry_run(&session.local, &change.planner, &change.plan));
     }
 
-    let mut sites = Box::pin(install::run(session, &mut change, backup.as_ref(), operator)).await?;
-    let Change { planner, plan, .. } = change;
-    sites.extend(kept);
-    readiness::check(session, args, &plan, &planner.findings).await?;
-    sites.extend(planner.findings.closed_ports);
-    let mut summary = summary::ready(&session.local, &plan, sites, args.service.first());
-    if !plan.is_deployed && args.service.iter().any(|name| args.project.contains_key(name)) {
-        "deploy this project, or its image: `deployinator push . --wait`"
-            .clone_into(&mut summary.next);
-    }
+    let sites = Box::pin(install::run(session, &mut change, backup.as_ref(), operator)).await?;
+    readiness::check(session, &change).await?;
+    let mut summary = summary::ready(&session.local, &change.planner, &change.plan, sites);
     if args.rebuild {
         rebuild::finish(session, args, &mut summary).await?;
     }

@@ -95,7 +95,7 @@ impl Planner {
         ))
     }
 
-    pub(super) fn route(&self, host: &Host) -> Route {
+    pub(crate) fn route(&self, host: &Host) -> Route {
         self.findings.routes.get(&host.name()).copied().unwrap_or_default()
     }
 

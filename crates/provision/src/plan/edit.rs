@@ -19,6 +19,8 @@ pub struct Edit {
     pub settings: Settings,
     /// A running agent must be restarted to apply the edit, because a reload is not enough.
     pub(crate) needs_restart: bool,
+    /// The command has written the files ahead of the other hosts'.
+    pub(crate) is_written: bool,
     /// Empty unless the change covers the whole fleet.
     pub(crate) setup: HostSetup,
 }
@@ -26,11 +28,12 @@ pub struct Edit {
 /// The changes of a host beside its configuration.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostSetup {
-    pub(crate) system_files: Vec<(&'static str, &'static str)>,
     pub(crate) accounts: BTreeSet<String>,
     pub(crate) installs_runc: bool,
     /// The rules that its firewall lacks.
     pub(crate) openings: Vec<Opening>,
+    /// This run adds those rules.
+    pub(crate) opens_ports: bool,
     /// The needed ports that a rule of its firewall denies.
     pub(crate) forbidden_ports: BTreeSet<u16>,
     /// A service that this run adds gets an account that `setup` has not created.
@@ -75,11 +78,19 @@ impl Edit {
             return Err(Failure::rejected(text, "ask another admin to make this change"));
         }
         let needs_restart = before.needs_restart(&after);
-        Ok(Self { host, after, settings, needs_restart, setup: HostSetup::default() })
+        Ok(Self {
+            host,
+            after,
+            settings,
+            needs_restart,
+            is_written: false,
+            setup: HostSetup::default(),
+        })
     }
 
     pub fn is_change(&self) -> bool {
-        self.host.facts.files.0 != self.after.0 || self.host.facts.is_refresh_due
+        let facts = &self.host.facts;
+        !self.is_written && (facts.files != self.after || facts.is_refresh_due)
     }
 
     /// The names of the files that are new or differ, in the order in which they are written.

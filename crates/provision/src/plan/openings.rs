@@ -12,7 +12,7 @@ use super::{
 use crate::{
     inspect::{
         facts::Facts,
-        firewall::{Firewall, Opening, Path},
+        firewall::{Firewall, Kind, Opening, Path},
         network::is_shared,
     },
     join,
@@ -27,14 +27,9 @@ struct RequiredConnection<'a> {
 }
 
 impl Planner {
-    /// The rules to add on one host, and the needed ports that a rule of the user denies.
-    pub(super) fn openings(
-        &self,
-        plan: &Edit,
-        inventory: &Inventory,
-        fronts: &[Front],
-    ) -> (Vec<Opening>, BTreeSet<u16>) {
-        let Some(firewall) = &plan.host.facts.firewall else { return Default::default() };
+    /// Finds the rules to add on one host, and the needed ports that a rule of the user denies.
+    pub(super) fn plan_firewall(&self, plan: &mut Edit, inventory: &Inventory, fronts: &[Front]) {
+        let Some(firewall) = &plan.host.facts.firewall else { return };
         let mut ports = BTreeMap::<_, BTreeSet<u16>>::new();
         let mut forbidden = BTreeSet::new();
         let needs = self
@@ -55,10 +50,11 @@ impl Planner {
                 ports.entry((rule_source, zone)).or_default().insert(port);
             }
         }
-        (
-            ports.into_iter().map(|((from, zone), ports)| Opening { ports, from, zone }).collect(),
-            forbidden,
-        )
+        plan.setup.opens_ports =
+            self.args.open_ports && firewall.kind == Kind::Ufw && !ports.is_empty();
+        plan.setup.openings =
+            ports.into_iter().map(|((from, zone), ports)| Opening { ports, from, zone }).collect();
+        plan.setup.forbidden_ports = forbidden;
     }
 
     /// The connections that the agent's port must accept. The agent requires a client certificate,

@@ -4,18 +4,17 @@ use std::collections::BTreeSet;
 
 use model::ServiceName;
 
-use super::{Edit, Plan, https::Front};
+use super::{Edit, Plan, Planner, https::Front};
 use crate::{
     check::firewalls,
     inspect::caddy::{CADDYFILE, SITES_DIR},
     join,
     local::{CERTIFICATE_DAYS, LocalState},
-    options::Setup,
     record::files::{CONFIG_DIR, is_generated},
 };
 
 /// The result of a run, or its plan.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Summary {
     pub services: Vec<ServiceName>,
     /// The first line is the headline.
@@ -23,52 +22,37 @@ pub struct Summary {
     pub next: String,
 }
 
-impl Summary {
-    fn line(mut self, line: impl Into<String>) -> Self {
-        self.details.push(line.into());
-        self
-    }
-}
-
-pub(crate) fn dry_run(
-    local: &LocalState,
-    args: &Setup,
-    Plan { hosts: plans, fronts, fast, probation, standby_notes, .. }: &Plan,
-) -> Summary {
-    let mut summary = Summary { services: services(plans), ..Summary::default() }
-        .line(format!("plan for fleet {}", local.fleet));
+pub(crate) fn dry_run(local: &LocalState, planner: &Planner, plan: &Plan) -> Summary {
+    let Plan { hosts: plans, fronts, fast, probation, standby_notes, .. } = plan;
+    let mut details = vec![format!("plan for fleet {}", local.fleet)];
     if !local.ca_folder().exists() {
-        summary = summary
-            .line("this machine:")
-            .line(format!(
+        details.extend([
+            "this machine:".to_owned(),
+            format!(
                 "  create a CA, and a certificate for the admin {}, in {}",
                 local.record.admin,
                 local.folder.display()
-            ))
-            .line(format!("  save the fleet as {}", local.fleet));
+            ),
+            format!("  save the fleet as {}", local.fleet),
+        ]);
     }
     for plan in plans {
         let agent = &plan.settings.agent;
-        summary = summary
-            .line(format!("{} ({}, agent at {}):", agent.host, plan.host.ssh, agent.advertise));
+        details.push(format!("{} ({}, agent at {}):", agent.host, plan.host.ssh, agent.advertise));
         let caddy =
             fronts.iter().filter(|front| front.host.name() == agent.host).flat_map(caddy_steps);
-        let rules = firewalls::commands(plan)
-            .into_iter()
-            .filter(|_| firewalls::will_open_ports(args, plan));
-        summary
-            .details
-            .extend(rules.chain(caddy).chain(steps(plan)).map(|step| format!("  {step}")));
+        let rules = firewalls::commands(plan).into_iter().filter(|_| plan.setup.opens_ports);
+        details.extend(rules.chain(caddy).chain(steps(plan)).map(|step| format!("  {step}")));
     }
-    summary.details.extend_from_slice(standby_notes);
-    summary.details.extend(fast.iter().map(|name| {
+    details.extend_from_slice(standby_notes);
+    details.extend(fast.iter().map(|name| {
         let extra = if probation.contains(name) { " and a probation" } else { "" };
         format!("add fast rollouts{extra} to the policy of {name}")
     }));
-    summary
-        .details
-        .extend(args.from.iter().map(|file| format!("restore the backup {}", file.display())));
-    summary
+    details
+        .extend(planner.args.from.iter().map(|it| format!("restore the backup {}", it.display())));
+    details.extend_from_slice(&planner.findings.kept);
+    Summary { services: services(plans), details, next: String::new() }
 }
 
 fn caddy_steps(front: &Front) -> Vec<String> {
@@ -106,7 +90,7 @@ fn steps(plan: &Edit) -> Vec<String> {
     }
     steps.extend(plan.setup.installs_runc.then(|| "install the package runc".to_owned()));
     steps.extend(plan.setup.accounts.iter().map(|account| format!("create the account {account}")));
-    steps.extend(plan.setup.system_files.iter().map(|(path, _)| format!("write {path}")));
+    steps.extend(plan.host.missing_system_files().iter().map(|(path, _)| format!("write {path}")));
     if plan.host.is_new() {
         steps.push(format!("create its key, and install its certificate in {CONFIG_DIR}/tls"));
     }
@@ -161,26 +145,29 @@ pub(crate) fn refreshing(edit: &Edit) -> &'static str {
     }
 }
 
+/// `sites` are the lines about the sites.
 pub(crate) fn ready(
     local: &LocalState,
+    planner: &Planner,
     plan: &Plan,
     sites: Vec<String>,
-    service: Option<&ServiceName>,
 ) -> Summary {
     let plans = &plan.hosts;
     let hosts: Vec<&str> = plans.iter().map(|plan| plan.settings.agent.host.as_str()).collect();
     let services = services(plans);
-    let mut summary =
-        Summary::default().line(format!("fleet {} is ready: {}", local.fleet, hosts.join(", ")));
-    summary.details.extend(sites);
-    summary.details.extend_from_slice(&plan.standby_notes);
+    let mut details = vec![format!("fleet {} is ready: {}", local.fleet, hosts.join(", "))];
+    details.extend(sites);
+    details.extend_from_slice(&planner.findings.kept);
+    details.extend_from_slice(&planner.findings.closed_ports);
+    details.extend_from_slice(&plan.standby_notes);
     if plans.iter().any(|plan| plan.host.is_new()) {
-        summary = summary
-            .line(format!("the hosts' certificates are valid for {CERTIFICATE_DAYS} days; to renew them: `deployinator ca renew`"))
-            .line(format!("back up {}, and keep it secret: it has the fleet's CA", local.folder.display()));
+        details.extend([
+            format!("the hosts' certificates are valid for {CERTIFICATE_DAYS} days; to renew them: `deployinator ca renew`"),
+            format!("back up {}, and keep it secret: it has the fleet's CA", local.folder.display()),
+        ]);
     }
     if let [only] = hosts[..] {
-        summary = summary.line(format!(
+        details.push(format!(
             "only {only} has the fleet's state. Take a backup every day: \
              `deployinator cluster backup --folder ~/backups --secrets`"
         ));
@@ -192,38 +179,26 @@ pub(crate) fn ready(
         {
             let single_host =
                 if plans.len() == 1 { ", and with only one host also beside = PORT" } else { "" };
-            summary = summary
-                .line(format!(
-                    "requests to {name} can fail while a host restarts it. To drop none, choose one:"
-                ))
-                .line(format!(
-                    "  with HTTPS: `deployinator setup --service {name} --domain DOMAIN --install`"
-                ))
-                .line(format!(
-                    "  behind your load balancer: balancer = {{ kind = \"check\", ... }}{single_host}"
-                ))
-                .line("  if the service supports socket activation: socket = \"held\"")
-                .line(format!(
-                    "  apply such a key with `deployinator hosts configure FILE --service {name}`"
-                ));
+            details.extend([
+                format!("requests to {name} can fail while a host restarts it. To drop none, choose one:"),
+                format!("  with HTTPS: `deployinator setup --service {name} --domain DOMAIN --install`"),
+                format!("  behind your load balancer: balancer = {{ kind = \"check\", ... }}{single_host}"),
+                "  if the service supports socket activation: socket = \"held\"".to_owned(),
+                format!("  apply such a key with `deployinator hosts configure FILE --service {name}`"),
+            ]);
         }
     }
     let is_moving = |plan: &Edit, name: &ServiceName| {
-        let before = plan
-            .host
-            .facts
-            .files
-            .value(&["service", name.as_str(), "port"])
-            .and_then(|it| it.as_integer());
+        let before = plan.host.facts.files.service_number(name, &["port"]);
         let after = plan.settings.services.get(name).and_then(config::Service::port);
-        before.zip(after).is_some_and(|(before, after)| before != i64::from(after))
+        before.zip(after).is_some_and(|(before, after)| before != after)
     };
     for name in services.iter().filter(|name| plans.iter().any(|plan| is_moving(plan, name))) {
         let hosts: Vec<_> =
             plans.iter().filter_map(|plan| plan.settings.services.get(name)).collect();
         let never_stops =
             hosts.iter().any(|it| it.beside.is_some() && !(it.beside_fallback && hosts.len() > 1));
-        summary = summary.line(match never_stops {
+        details.push(match never_stops {
             true => format!(
                 "releases of {name} may now set the new port. Because of `beside`, it keeps alternating between its \
                  old ports until it is next stopped; visitors notice no difference"
@@ -232,8 +207,14 @@ pub(crate) fn ready(
         });
     }
     let is_bare = |it: &config::Service| it.port().is_none() && it.programs.command.is_none();
-    let next = match service.or(services.first()).filter(|_| services.len() > 1) {
-        _ if plan.is_deployed => "see the hosts and their releases: `deployinator status`".to_owned(),
+    let Planner { args, status, .. } = planner;
+    let has_release =
+        |name: &ServiceName| status.service(name.as_str()).is_some_and(|it| it.completed.is_some());
+    let next = match args.service.first().or(services.first()).filter(|_| services.len() > 1) {
+        _ if services.iter().all(has_release) => "see the hosts and their releases: `deployinator status`".to_owned(),
+        _ if args.service.iter().any(|name| args.project.contains_key(name)) => {
+            "deploy this project, or its image: `deployinator push . --wait`".to_owned()
+        }
         _ if plans.iter().flat_map(|plan| plan.settings.services.values()).all(is_bare) => {
             "in your project, run `deployinator init` unless it has a deployinator.toml or bin/serve, then `deployinator push . --wait`".to_owned()
         }
@@ -242,7 +223,7 @@ pub(crate) fn ready(
         }
         None => "deploy a folder with bin/serve or deployinator.toml: `deployinator push ./dist --wait`".to_owned(),
     };
-    Summary { services, next, ..summary }
+    Summary { services, details, next }
 }
 
 fn services(plans: &[Edit]) -> Vec<ServiceName> {

@@ -139,9 +139,9 @@ impl Fleet {
         for (Host { facts, .. }, plan) in self.hosts.iter_mut().zip(plans) {
             facts.record = Some(self.record.copy_for(&plan.host.name()));
             facts.files = plan.after;
-            facts
-                .system_files
-                .extend(plan.setup.system_files.iter().map(|(name, _)| (*name).to_owned()));
+            facts.system_files.extend(
+                plan.host.missing_system_files().iter().map(|(name, _)| (*name).to_owned()),
+            );
             facts.ca = Some("our CA".into());
             (facts.has_state, facts.is_running) = (true, true);
         }
@@ -189,7 +189,7 @@ fn a_repeated_run_changes_nothing() {
     for plan in Fleet::running(3).plan(WEB).unwrap() {
         assert!(
             plan.written().is_empty()
-                && plan.setup.system_files.is_empty()
+                && plan.host.missing_system_files().is_empty()
                 && plan.setup.accounts.is_empty()
                 && !plan.is_change()
         );

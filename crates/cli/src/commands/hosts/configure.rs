@@ -47,7 +47,7 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
     let mut done =
         Done::plain(if args.ssh.dry_run { "hosts configure --dry-run" } else { "hosts configure" });
     let differences = change.differences();
-    let changed = changed_service_keys(&change.edits);
+    let changed = changed_service_keys(change.edits());
     if args.ssh.dry_run {
         done.details =
             [vec![format!("every host accepts this change of {name}")], differences].concat();
@@ -145,7 +145,7 @@ async fn plan(
     });
     let change = change.await?;
 
-    let overridden = change.edits.iter().flat_map(|Edit { after, .. }| {
+    let overridden = change.edits().iter().flat_map(|Edit { after, .. }| {
         let merged = after.keys();
         after
             .only(name)

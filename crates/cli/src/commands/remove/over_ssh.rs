@@ -24,8 +24,6 @@ use crate::{
 pub(super) struct ManagedHosts {
     session: Session,
     change: Change,
-    /// One for each selected host.
-    edits: Vec<Edit>,
 }
 
 impl ManagedHosts {
@@ -61,9 +59,12 @@ impl ManagedHosts {
             Ok(())
         });
         let change = change.await?;
-        let mut edits = change.edits.clone();
-        edits.retain(|edit| plan.has_host(edit.host.name().as_str()));
-        Ok(Some(Self { session, change, edits }))
+        Ok(Some(Self { session, change }))
+    }
+
+    /// One for each selected host.
+    fn edits(&self, plan: &Plan<'_>) -> Vec<&Edit> {
+        self.change.edits().iter().filter(|it| plan.has_host(it.host.name().as_str())).collect()
     }
 
     pub(super) fn effects(&self, plan: &Plan<'_>) -> Vec<String> {
@@ -83,7 +84,7 @@ impl ManagedHosts {
         }
         effects.extend(self.change.caddy_effects());
 
-        for edit in &self.edits {
+        for edit in self.edits(plan) {
             let name = edit.host.name();
             for (file, before) in &edit.host.facts.files.0 {
                 match edit.after.0.get(file) {
@@ -132,8 +133,7 @@ impl ManagedHosts {
         }
         // Go host by host, because a drained host holds a slot until the service is out of its
         // configuration.
-        for edit in &self.edits {
-            let host = edit.host.name();
+        for host in Vec::from_iter(self.edits(plan).iter().map(|edit| edit.host.name())) {
             let mut declared = declared_on(&host, plan, &plan.status);
             // The user may have edited the files without a reload.
             let reloads = !declared.is_empty();
@@ -176,7 +176,7 @@ impl ManagedHosts {
         kept: &[Removal],
     ) -> Result<Vec<String>, Failure> {
         let mut lines = Vec::new();
-        for edit in &self.edits {
+        for edit in self.edits(plan) {
             let name = edit.host.name();
             for account in unused_accounts(edit, plan) {
                 let has_files =

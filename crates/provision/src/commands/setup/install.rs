@@ -34,7 +34,7 @@ pub(super) async fn run(
     change.begin(session).await?;
     if change.planner.args.restores_record {
         let bans = backup.map(|it| it.bans.clone()).unwrap_or_default();
-        session.seed_bans(&change.edits[0], &change.plan.record, bans).map_err(incomplete)?;
+        session.seed_bans(&change.edits()[0], &change.plan.record, bans).map_err(incomplete)?;
     }
     let features = change.write(session, true).map_err(incomplete)?;
 
@@ -184,7 +184,7 @@ async fn set_policies(
 
 async fn set_stated_policies(
     session: &Session,
-    Change { planner, plan, .. }: &Change,
+    Change { planner, plan }: &Change,
     operator: &Operator,
 ) -> Result<(), Failure> {
     let Some(file) = &planner.file else { return Ok(()) };

@@ -177,7 +177,8 @@ fn a_lost_front_is_reported() {
     let mut fleet = fleet_with_site(2, "2.9.0");
     fleet.hosts.remove(0);
     fleet.members.as_mut().unwrap().remove(0);
-    assert_eq!(fleet.whole_plan("").unwrap().without_front, ["web".parse().unwrap()].into());
+    let gaps = crate::check::readiness::sites_without_front(&fleet.whole_plan("").unwrap().record);
+    assert!(gaps.len() == 1 && gaps[0].text.contains("Caddy for web"), "{gaps:?}");
 }
 
 #[test]

@@ -70,7 +70,7 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         let prepared =
             Change::prepare(session, &args.ssh, (&[], Scope::Fleet { leaving }), |_, _| Ok(()));
         let others: Vec<Host> =
-            change.insert(prepared.await?).edits.iter().map(|it| it.host.clone()).collect();
+            change.insert(prepared.await?).edits().iter().map(|it| it.host.clone()).collect();
         for target in &targets {
             effects.extend(effects_of(session, target, &others));
             for site in target
