@@ -82,7 +82,7 @@ impl Change {
         let settings: Vec<_> = changed.map(|edit| &edit.settings).collect();
         if session.members.is_ok() && !settings.is_empty() {
             session.connect().await?;
-            cluster::wait(session, &settings, self.planner.args.timeout).await?;
+            cluster::wait(session, &settings).await?;
         }
         if session.members.is_ok() && self.planner.transaction.has_gone_back() {
             session.restore_policies(&self.plan.record, None).await.map_err(incomplete)?;
@@ -172,7 +172,7 @@ impl Change {
     pub async fn verify(&self, session: &Session) -> Result<Vec<String>, Failure> {
         let mut lines = Vec::new();
         for front in &self.plan.fronts {
-            lines.extend(sites::verify(session, front, self.planner.args.timeout).await?);
+            lines.extend(sites::verify(session, front).await?);
         }
         let existing = self.plan.fronts.iter().flat_map(|it| &it.sites).filter(|it| !it.is_new);
         if existing.flat_map(|site| &site.backends).any(|backend| !backend.optional.is_empty()) {

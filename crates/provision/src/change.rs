@@ -1,7 +1,5 @@
 //! One change of a fleet: inspect, import, edit, derive, check, confirm and apply.
 
-use std::time::Duration;
-
 use api::{Failure, v1::StatusResponse};
 use model::HostId;
 
@@ -19,9 +17,6 @@ use crate::{
         view,
     },
 };
-
-/// How long a command without `--timeout` waits for the cluster.
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The hosts that a change needs, and brings up to date.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +53,7 @@ impl Change {
                 || selected.iter().any(|it| it.facts.files.settings().is_err()));
         let is_whole = inspection.unreached.is_empty() && session.members.is_ok();
 
-        let args = Setup { ssh: ssh.clone(), timeout: TIMEOUT, ..Setup::default() };
+        let args = Setup { ssh: ssh.clone(), ..Setup::default() };
         let mut planner = Planner::new(session, args, transaction)?;
         let leaving = match scope {
             Scope::Fleet { leaving } => leaving,

@@ -10,11 +10,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use api::{Client, Failure};
 use config::Settings;
-use model::HostId;
+use model::{HostId, fleet::Operator};
 
 use crate::{
     HostError, RECOVER_HINT, Report, Request, collect_all,
@@ -26,6 +27,9 @@ use crate::{
     resolve,
     ssh::{Ssh, Transport},
 };
+
+/// How long a command without `--timeout` waits for the cluster.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Shows the progress of one transfer. It gets the bytes so far, and the total.
 pub type Meter = Box<dyn FnMut(u64, u64) + Send>;
@@ -61,6 +65,10 @@ pub struct Session {
     pub members: Result<Vec<(HostId, SocketAddr)>, String>,
     pub(crate) frontend: Box<dyn Frontend>,
     pub(crate) ssh: Box<dyn Transport>,
+    /// The user, as the fleet's log names them.
+    pub(crate) operator: Operator,
+    /// How long a step waits for the cluster, or for a certificate.
+    pub(crate) timeout: Duration,
     /// From `--agent`.
     pub(crate) extra_agents: Vec<String>,
     has_new_ssh_config: Cell<bool>,
@@ -78,6 +86,7 @@ impl Session {
         mut local: LocalState,
         args: &SshArgs,
         extra_agents: Vec<String>,
+        user: String,
     ) -> Result<Self, Failure> {
         let remembered = local.record.ssh_config.clone();
         if let Some(file) = &args.ssh_config {
@@ -98,6 +107,8 @@ impl Session {
             members: Err("it has no hosts".to_owned()),
             frontend,
             ssh: Box::new(Ssh::new(config)),
+            operator: Operator::new(user, ""),
+            timeout: TIMEOUT,
             extra_agents,
             warnings: RefCell::default(),
             claims: RefCell::default(),
@@ -126,6 +137,11 @@ impl Session {
         let agents = [self.extra_agents.clone(), saved.agents].concat();
         self.client = self.frontend.client(&agents, &saved.tls.unwrap_or_default()).await?;
         Ok(())
+    }
+
+    /// The user, with the reason of one step.
+    pub(crate) fn by(&self, reason: &str) -> Operator {
+        Operator::new(self.operator.name.as_str(), reason)
     }
 
     pub fn progress(&self, text: &str) {

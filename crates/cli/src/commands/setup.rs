@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use model::ServiceName;
 use provision::{FleetFile, Summary, options::Setup};
 
-use super::{Context, operator_name, shared::session};
+use super::{Context, shared::session};
 use crate::{failure::Failure, render::Done};
 
 pub(super) async fn run(context: &mut Context, args: &Setup) -> Result<u8, Failure> {
@@ -24,8 +24,7 @@ pub(super) async fn run(context: &mut Context, args: &Setup) -> Result<u8, Failu
 
     let args = &Setup { project: project().unwrap_or_default(), ..args.clone() };
     let mut session = session::open(context, &args.ssh).await?;
-    let Summary { services, details, next } =
-        provision::setup::run(&mut session, args, &operator_name(None)).await?;
+    let Summary { services, details, next } = provision::setup::run(&mut session, args).await?;
     context.finish(&match args.ssh.dry_run {
         true => session::dry_run(Done { services, details, ..Done::plain("setup --dry-run") }),
         false => Done { services, details, next, ..Done::plain("setup") },

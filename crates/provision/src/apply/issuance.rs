@@ -26,7 +26,6 @@ const FAILED_ATTEMPTS_PER_HOUR: u32 = 2;
 pub(crate) struct Issuance<'a> {
     pub(crate) session: &'a Session,
     pub(crate) front: &'a Host,
-    pub(crate) timeout: Duration,
     /// This run has reloaded Caddy, which then asks for all missing certificates.
     pub(crate) is_reloaded: bool,
 }
@@ -40,7 +39,7 @@ impl Issuance<'_> {
     ) -> Result<String, Failure> {
         let name = self.front.name();
         self.session.progress(&format!("{name}: checking the certificate of {domain}"));
-        let timeout = if self.is_reloaded { self.timeout } else { Duration::ZERO };
+        let timeout = if self.is_reloaded { self.session.timeout } else { Duration::ZERO };
         let mut report = self.run(&[Request::AwaitCertificate {
             since: self.front.facts.time,
             timeout,
@@ -59,7 +58,7 @@ impl Issuance<'_> {
             None => {
                 let cause = format!(
                     "Caddy has logged no error within {}",
-                    humantime::format_duration(self.timeout)
+                    humantime::format_duration(self.session.timeout)
                 );
                 self.failure(Exit::GaveUp, domain, &cause, &next)
             }
@@ -76,7 +75,8 @@ impl Issuance<'_> {
         let name = self.front.name();
         let since =
             report.get("time").and_then(|time| time.parse().ok()).unwrap_or(self.front.facts.time);
-        let wait = |since| Request::AwaitCertificate { since, timeout: self.timeout, domain };
+        let wait =
+            |since| Request::AwaitCertificate { since, timeout: self.session.timeout, domain };
         if self.is_reloaded {
             // The CA's challenge may have reached another front host before the site was configured
             // there.

@@ -1,6 +1,6 @@
 //! Configures Caddy on the front hosts, and verifies their sites.
 
-use std::{net::SocketAddr, time::Duration};
+use std::net::SocketAddr;
 
 use api::{Failure, v1::Availability};
 use atomicfile::PUBLIC;
@@ -84,18 +84,14 @@ fn install(session: &Session, front: &Front) -> Result<Option<Host>, Failure> {
 
 /// Checks that Caddy reaches the hosts, and that each site has its certificates. Returns lines for
 /// the summary.
-pub(crate) async fn verify(
-    session: &Session,
-    front: &Front,
-    timeout: Duration,
-) -> Result<Vec<String>, Failure> {
+pub(crate) async fn verify(session: &Session, front: &Front) -> Result<Vec<String>, Failure> {
     let name = front.host.name();
     let mut lines = Vec::new();
     let caddy = &front.host.facts.caddy;
-    let is_reloaded = front.needs_reload(&front.files(caddy.is_recent()));
+    let is_reloaded = front.will_reload();
     let is_serving =
         front.is_requested() || (caddy.is_running && (is_reloaded || caddy.imports_sites()));
-    let mut issuance = Issuance { session, front: &front.host, timeout, is_reloaded };
+    let mut issuance = Issuance { session, front: &front.host, is_reloaded };
     for site in &front.sites {
         let service = &site.site.service;
         if !is_serving {

@@ -58,8 +58,8 @@ pub fn check_options(args: &Setup) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `operator` is the name that the fleet's log gets.
-pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<Summary, Failure> {
+pub async fn run(session: &mut Session, args: &Setup) -> Result<Summary, Failure> {
+    session.timeout = args.timeout;
     let is_new = session.local.record.hosts.is_empty();
     let file = args.file.as_deref().map(FleetFile::read).transpose()?;
     let args = &mut args.clone();
@@ -112,7 +112,7 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
         return Ok(summary::dry_run(&session.local, &change.planner, &change.plan));
     }
 
-    let sites = Box::pin(install::run(session, &mut change, backup.as_ref(), operator)).await?;
+    let sites = Box::pin(install::run(session, &mut change, backup.as_ref())).await?;
     readiness::check(session, &change).await?;
     let mut summary = summary::ready(&session.local, &change.planner, &change.plan, sites);
     if args.rebuild {

@@ -65,11 +65,7 @@ pub async fn poll<T>(
 }
 
 /// Waits until every host reports to the leader, with all of its services.
-pub async fn wait(
-    session: &Session,
-    hosts: &[&Settings],
-    timeout: Duration,
-) -> Result<(), Failure> {
+pub(crate) async fn wait(session: &Session, hosts: &[&Settings]) -> Result<(), Failure> {
     session.progress("waiting for the cluster");
     let port = hosts.last().map_or(api::DEFAULT_PORT, |settings| settings.agent.advertise.port());
     let next = format!(
@@ -77,10 +73,8 @@ pub async fn wait(
          repair there. If all agents run, allow TCP port {port} between the hosts and from this \
          machine. Then run the same command again to resume"
     );
-    poll(session, ("the fleet is not ready", &next), timeout, async |client| {
-        check_ready(client, hosts).await
-    })
-    .await
+    let advice = ("the fleet is not ready", next.as_str());
+    poll(session, advice, session.timeout, async |client| check_ready(client, hosts).await).await
 }
 
 async fn check_ready(client: &Client, hosts: &[&Settings]) -> Result<(), String> {

@@ -87,7 +87,8 @@ impl World {
         let ssh = SshArgs::default();
         let local = LocalState::open(Fleets::at(self.home.path()), None, true)?;
         fs::create_dir_all(&local.folder).unwrap();
-        let mut session = Session::new(Box::new(self.clone()), local, &ssh, Vec::new())?;
+        let mut session =
+            Session::new(Box::new(self.clone()), local, &ssh, Vec::new(), "ann".into())?;
         session.ssh = Box::new(self.clone());
         let session = &mut session.with_cluster().await?;
 
@@ -105,7 +106,7 @@ impl World {
             }
             ["setup", ..] => {
                 let args = Arguments::parse_from(words).setup;
-                return Ok(Box::pin(setup::run(session, &args, "ann")).await?.details.concat());
+                return Ok(Box::pin(setup::run(session, &args)).await?.details.concat());
             }
             ["uninstall", host] => {
                 (Vec::new(), Scope::Fleet { leaving: vec![host.parse().unwrap()] })

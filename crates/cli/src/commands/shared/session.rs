@@ -13,7 +13,7 @@ use provision::{
 use super::{confirm, connection};
 use crate::{
     args::{self, GlobalOptions, SshArgs},
-    commands::Context,
+    commands::{Context, operator_name},
     credentials::{TlsSource, login},
     failure::Failure,
     render::{self, Done, Printer, ProgressMeter, set_fleet_options, warn},
@@ -105,7 +105,8 @@ fn start_with(
     if !local.is_default()? {
         set_fleet_options(format!("--fleet {}", local.fleet));
     }
-    Session::new(Box::new(terminal), local, args, agents.iter().map(ToString::to_string).collect())
+    let agents = agents.iter().map(ToString::to_string).collect();
+    Session::new(Box::new(terminal), local, args, agents, operator_name(None))
 }
 
 fn check_options(options: &GlobalOptions) -> Result<(), Failure> {

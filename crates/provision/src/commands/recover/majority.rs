@@ -3,7 +3,6 @@
 use std::cell::Cell;
 
 use api::{Failure, MaybeStale as _, v1::ClusterRecoverRequest};
-use model::fleet::Operator;
 
 use super::{
     Options, plan,
@@ -21,7 +20,6 @@ pub(super) const NOT_READY: (&str, &str) = (
 pub(super) async fn await_agents(
     session: &Session,
     hosts: &[Surveyed],
-    args: &Options,
 ) -> Result<Vec<Surveyed>, Failure> {
     let mut found = Vec::new();
     for old in hosts {
@@ -35,7 +33,7 @@ pub(super) async fn await_agents(
             }
             Ok(host)
         };
-        found.push(cluster::poll(session, NOT_READY, args.timeout, inspect).await?);
+        found.push(cluster::poll(session, NOT_READY, session.timeout, inspect).await?);
     }
     found.sort_by_key(|host| std::cmp::Reverse(host.rank()));
 
@@ -54,12 +52,11 @@ pub(super) async fn restore(
     hosts: &[Surveyed],
     log: &Log,
     args: &Options,
-    operator: &Operator,
 ) -> Result<(), Failure> {
     let client = hosts[0].client(session).await;
     let is_forming = hosts.iter().all(|it| it.agent.forming.cluster().is_none());
     if is_forming && !args.lost.is_empty() {
-        client.bootstrap_without(&args.lost, operator.clone()).await?;
+        client.bootstrap_without(&args.lost, session.operator.clone()).await?;
     }
     let is_lost = |name: &String| {
         let reset = hosts.iter().filter(|it| log.was_reset(it)).map(|it| &it.name);
@@ -78,7 +75,7 @@ pub(super) async fn restore(
             Ok(None) => Vec::new(),
         };
         if !lost.is_empty() && !is_rebuilt.get() {
-            let by = Some(operator.clone().into());
+            let by = Some(session.operator.clone().into());
             let adopt = hosts[0].agent.view.as_ref().is_none_or(|view| view.revision == 0);
             let request = ClusterRecoverRequest { lost, by, adopt, ..Default::default() };
             let rebuilt = client.recover(request, None).await.map_err(|it| it.to_string())?;
@@ -90,5 +87,5 @@ pub(super) async fn restore(
         }
         Err(stale.reason)
     };
-    cluster::poll(session, NOT_READY, args.timeout, attempt).await?
+    cluster::poll(session, NOT_READY, session.timeout, attempt).await?
 }

@@ -33,6 +33,8 @@ pub async fn apply(
     operator: &Operator,
 ) -> Result<Vec<String>, Failure> {
     session.is_confirmed.set(true);
+    session.operator = operator.clone();
+    session.timeout = args.timeout;
     let mut setup = Setup {
         hosts: plan.returning.iter().map(|it| it.host.ssh.clone()).collect(),
         agent_port: api::DEFAULT_PORT,
@@ -52,7 +54,7 @@ pub async fn apply(
             )?;
             session.connect().await?;
             // The summary would list what the folder brings back.
-            Box::pin(rebuild(session, setup, args, operator)).await?;
+            Box::pin(rebuild(session, setup, args)).await?;
         }
         if backup.has_secrets() {
             crate::backup::secrets::restore(
@@ -61,14 +63,14 @@ pub async fn apply(
                 backup,
             )?;
         }
-        return lost_hosts::keep_out(session, (&args.lost, true), args.timeout, operator).await;
+        return lost_hosts::keep_out(session, &args.lost, true).await;
     }
 
     session.local.record.restore.take_if(|_| plan.survivors.is_empty());
     session.local.record.is_recovering |=
         plan.survivors.is_empty() || plan.steps.contains(&Step::ApplyRecord);
     if plan.survivors.is_empty() {
-        return rebuild(session, setup, args, operator).await;
+        return rebuild(session, setup, args).await;
     }
 
     match &plan.new_ca {
@@ -85,13 +87,13 @@ pub async fn apply(
         prepare_hosts(session, plan, step, &mut setup)?;
     }
     session.local.save()?;
-    repair_cluster(session, plan, args, operator).await?;
-    let lost = lost_hosts::keep_out(session, (&args.lost, false), args.timeout, operator).await?;
+    repair_cluster(session, plan, args).await?;
+    let lost = lost_hosts::keep_out(session, &args.lost, false).await?;
     if let Some(new_ca) = &plan.new_ca {
         replace_ca::finish(session, new_ca).await?;
     }
     if plan.steps.contains(&Step::ApplyRecord) {
-        finish(session, &setup, operator).await?;
+        finish(session, &setup).await?;
     }
 
     // A host compares its disk only once it has joined, so the plan may lack this step.
@@ -114,7 +116,6 @@ async fn rebuild(
     session: &mut Session,
     common: Setup,
     args: &Options,
-    operator: &Operator,
 ) -> Result<Vec<String>, Failure> {
     if session.local.record.rebuild.is_some() {
         session.members = cluster::members(&session.client).await;
@@ -130,17 +131,13 @@ async fn rebuild(
         https: Https { install: true, ..Https::default() },
         ..common
     };
-    let mut lines = finish(session, &setup, operator).await?;
-    lines.extend(lost_hosts::keep_out(session, (&args.lost, true), args.timeout, operator).await?);
+    let mut lines = finish(session, &setup).await?;
+    lines.extend(lost_hosts::keep_out(session, &args.lost, true).await?);
     Ok(lines)
 }
 
-async fn finish(
-    session: &mut Session,
-    setup: &Setup,
-    operator: &Operator,
-) -> Result<Vec<String>, Failure> {
-    let summary = setup::run(session, setup, &operator.name).await?;
+async fn finish(session: &mut Session, setup: &Setup) -> Result<Vec<String>, Failure> {
+    let summary = setup::run(session, setup).await?;
     session.local.record.is_recovering = false;
     session.local.save()?;
     Ok(summary.details)
@@ -235,15 +232,10 @@ fn certify(session: &Session, host: &Host) -> Result<(), Failure> {
 }
 
 /// Restores the majority, and removes lost hosts and outdated identities.
-async fn repair_cluster(
-    session: &mut Session,
-    plan: &Plan,
-    args: &Options,
-    operator: &Operator,
-) -> Result<(), Failure> {
+async fn repair_cluster(session: &mut Session, plan: &Plan, args: &Options) -> Result<(), Failure> {
     session.connect().await?;
     session.progress("waiting for the agents");
-    let hosts = majority::await_agents(session, &plan.survivors, args).await?;
+    let hosts = majority::await_agents(session, &plan.survivors).await?;
     session.client = hosts[0].client(session).await;
 
     // A removal ends a host's grants, so record them first.
@@ -259,12 +251,12 @@ async fn repair_cluster(
     }
     session.local.save()?;
     if plan.steps.contains(&Step::RestoreMajority) {
-        majority::restore(session, &hosts, &log, args, operator).await?;
+        majority::restore(session, &hosts, &log, args).await?;
     }
 
     // Agents restart to join a rebuilt cluster.
     let read = async |client: &_| Log::read(client).await.map_err(|it| it.text);
-    let log = cluster::poll(session, NOT_READY, args.timeout, read).await?;
+    let log = cluster::poll(session, NOT_READY, session.timeout, read).await?;
     session.local.record.pending_grants.retain(|(host, service)| !log.is_revoked(host, service));
     let mut removed: Vec<&HostId> =
         hosts.iter().filter(|it| log.was_reset(it)).map(|it| &it.name).collect();
@@ -274,11 +266,11 @@ async fn repair_cluster(
         }
     }
     for name in removed {
-        remove(session, name, args, operator).await?;
+        remove(session, name, args).await?;
     }
 
     // `setup` would drop a host that has not joined yet.
-    let members = cluster::poll(session, NOT_READY, args.timeout, async |client| {
+    let members = cluster::poll(session, NOT_READY, session.timeout, async |client| {
         let members = cluster::members(client).await?;
         match hosts.iter().find(|host| members.iter().all(|(name, _)| *name != host.name)) {
             Some(host) => Err(format!("{} has not joined", host.name)),
@@ -289,15 +281,10 @@ async fn repair_cluster(
     Ok(())
 }
 
-async fn remove(
-    session: &Session,
-    name: &HostId,
-    args: &Options,
-    operator: &Operator,
-) -> Result<(), Failure> {
+async fn remove(session: &Session, name: &HostId, args: &Options) -> Result<(), Failure> {
     let host = name.to_string();
     let advice = ("a host cannot be removed", "make sure that it is powered off");
-    let found = cluster::poll(session, advice, args.timeout, async |client| {
+    let found = cluster::poll(session, advice, session.timeout, async |client| {
         let cluster = cluster::show(client).await?;
         let member = cluster.hosts.iter().find(|it| it.host == host);
         if member.is_some_and(|it| it.quiet_ms.is_some()) && !cluster.silent.contains(&host) {
@@ -313,9 +300,9 @@ async fn remove(
     session.progress(&format!("{host}: removing it from the cluster"));
     // One call removes and marks it, so that an interrupted run cannot lose the mark.
     if args.lost.contains(name) && level >= since::LOST_HOSTS {
-        return lost_hosts::mark(session, name, false, operator).await;
+        return lost_hosts::mark(session, name).await;
     }
-    let request = v1::RemoveHostRequest { host, by: Some(operator.clone().into()) };
+    let request = v1::RemoveHostRequest { host, by: Some(session.operator.clone().into()) };
     session.client.operate(Operation::RemoveHost(request)).await?;
     Ok(())
 }

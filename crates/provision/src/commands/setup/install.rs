@@ -1,15 +1,10 @@
 //! The steps that `setup` adds to a change: it starts the agents, and sets up the cluster.
 
-use std::time::Duration;
-
 use api::{
     Failure, Operation,
     v1::{AfterCanary, DrainServicesRequest, GrantSecretsRequest, Policy},
 };
-use model::{
-    ServiceName,
-    fleet::{Operator, since},
-};
+use model::{ServiceName, fleet::since};
 
 use super::rebuild::Backup;
 use crate::{
@@ -28,9 +23,7 @@ pub(super) async fn run(
     session: &mut Session,
     change: &mut Change,
     backup: Option<&Backup>,
-    operator: &str,
 ) -> Result<Vec<String>, Failure> {
-    let operator = Operator::new(operator.to_owned(), "setup");
     change.begin(session).await?;
     if change.planner.args.restores_record {
         let bans = backup.map(|it| it.bans.clone()).unwrap_or_default();
@@ -44,23 +37,21 @@ pub(super) async fn run(
     if session.members.is_ok() {
         let named = hosts.iter().filter(|it| args.hosts.contains(&it.host.ssh));
         let named: Vec<_> = named.map(|it| it.host.name()).collect();
-        lost_hosts::take_back(session, &named, args.timeout, &operator)
-            .await
-            .map_err(incomplete)?;
+        lost_hosts::take_back(session, &named).await.map_err(incomplete)?;
     }
     let settings: Vec<_> = hosts.iter().map(|host| &host.settings).collect();
-    cluster::wait(session, &settings, args.timeout).await?;
+    cluster::wait(session, &settings).await?;
     session.local.record.formed = true;
     session.local.save().map_err(incomplete)?;
 
     if let Some(backup) = backup {
-        backup.restore(session, args.timeout, &operator).await.map_err(incomplete)?;
-        cluster::wait(session, &settings, args.timeout).await?;
+        backup.restore(session).await.map_err(incomplete)?;
+        cluster::wait(session, &settings).await?;
         // A release that the host can fetch by itself would start before its data is back.
         if session.local.record.restore.is_some() && args.restores_record {
             let request = DrainServicesRequest {
                 services: settings[0].services.keys().map(ToString::to_string).collect(),
-                by: Some(Operator::new(operator.name.as_str(), Restore::DRAIN_REASON).into()),
+                by: Some(session.by(Restore::DRAIN_REASON).into()),
                 host: settings[0].agent.host.to_string(),
             };
             session.client.operate(Operation::DrainServices(request)).await.map_err(incomplete)?;
@@ -71,18 +62,18 @@ pub(super) async fn run(
     if args.restores_record || (restores_limits && session.members.is_err()) {
         session.restore_bans(record).await.map_err(incomplete)?;
     }
-    grant_secrets(session, hosts, &operator).await?;
+    grant_secrets(session, hosts).await?;
     let pending = &mut session.local.record.pending_grants;
     pending.retain(|(name, _)| hosts.iter().all(|it| it.host.name() != *name));
     session.local.save().map_err(incomplete)?;
-    set_policies(session, record, args.timeout, &operator).await?;
+    set_policies(session, record).await?;
     if restores_limits {
         session
             .restore_policies(record, backup.map(|it| it.taken_at_ms))
             .await
             .map_err(incomplete)?;
     }
-    set_stated_policies(session, change, &operator).await.map_err(incomplete)?;
+    set_stated_policies(session, change).await.map_err(incomplete)?;
 
     let status = session.client.clone().verbatim().status(None).await.map_err(incomplete)?;
     policy::observe(session, &status, &mut change.plan.record);
@@ -102,11 +93,7 @@ pub(super) async fn run(
 }
 
 /// Grants these hosts the secrets of the services that `pending_grants` lists for them.
-async fn grant_secrets(
-    session: &Session,
-    plans: &[Edit],
-    operator: &Operator,
-) -> Result<(), Failure> {
+async fn grant_secrets(session: &Session, plans: &[Edit]) -> Result<(), Failure> {
     let pending = &session.local.record.pending_grants;
     let client = &session.client;
     if client.status(None).await?.fleet_level < since::SECRETS {
@@ -123,7 +110,7 @@ async fn grant_secrets(
         }
         if service.in_use {
             session.progress(&format!("{}: granting the secrets of {name}", hosts.join(", ")));
-            let by = Some(operator.clone().into());
+            let by = Some(session.by("setup").into());
             let request =
                 GrantSecretsRequest { service: name.to_string(), by, hosts, ..Default::default() };
             client.operate(Operation::GrantSecrets(request)).await?;
@@ -155,12 +142,7 @@ fn add_policy_keys(policy: &mut Policy, gets_probation: bool) -> Vec<&'static st
 }
 
 /// Adds fast rollouts and a probation to the policies of the recorded services.
-async fn set_policies(
-    session: &mut Session,
-    record: &FleetRecord,
-    timeout: Duration,
-    operator: &Operator,
-) -> Result<(), Failure> {
+async fn set_policies(session: &mut Session, record: &FleetRecord) -> Result<(), Failure> {
     while let Some(service) = session.local.record.pending_policies.pop() {
         let probations = &mut session.local.record.pending_probations;
         let wants_probation = probations.contains(&service);
@@ -175,27 +157,23 @@ async fn set_policies(
             Ok(format!("adding {} to its policy", added.join(", ")))
         };
         if record.placed_services().any(|name| *name == service) {
-            session.edit_policy(&service, timeout, operator, edit).await?;
+            session.edit_policy(&service, session.timeout, &session.by("setup"), edit).await?;
         }
         session.local.save()?;
     }
     Ok(())
 }
 
-async fn set_stated_policies(
-    session: &Session,
-    Change { planner, plan }: &Change,
-    operator: &Operator,
-) -> Result<(), Failure> {
-    let Some(file) = &planner.file else { return Ok(()) };
-    for name in plan.record.placed_services() {
+async fn set_stated_policies(session: &Session, change: &Change) -> Result<(), Failure> {
+    let Some(file) = &change.planner.file else { return Ok(()) };
+    for name in change.plan.record.placed_services() {
         let edit = |policy: &mut Policy, _| {
             if let Some(stated) = file.policy(name, &session.frontend.policy_text(policy))? {
                 *policy = stated.into();
             }
             Ok("setting its policy".to_owned())
         };
-        session.edit_policy(name, planner.args.timeout, operator, edit).await?;
+        session.edit_policy(name, session.timeout, &session.by("setup"), edit).await?;
     }
     Ok(())
 }

@@ -95,7 +95,7 @@ pub(super) async fn finish(
 ) -> Result<(), Failure> {
     let status = session.client.status(None).await?;
     let secrets = match status.fleet_level >= since::SECRETS {
-        true => wait_for_secret_reports(session, args).await?,
+        true => wait_for_secret_reports(session).await?,
         false => Vec::new(),
     };
     let local = &mut session.local;
@@ -137,13 +137,10 @@ pub(super) async fn finish(
 
 /// Waits until the host has reported that it cannot obtain the old secret values. Only then does
 /// the fleet accept `secrets import` during a push, as the summary advises.
-async fn wait_for_secret_reports(
-    session: &Session,
-    args: &Setup,
-) -> Result<Vec<v1::ServiceSecrets>, Failure> {
+async fn wait_for_secret_reports(session: &Session) -> Result<Vec<v1::ServiceSecrets>, Failure> {
     let timeout_message =
         ("the host has not reported its secrets", "run the same command again to resume");
-    cluster::poll(session, timeout_message, args.timeout, async |client| {
+    cluster::poll(session, timeout_message, session.timeout, async |client| {
         let services = client.secrets(None).await.map_err(|error| error.to_string())?.services;
         let is_searching =
             |host: &v1::SecretHost| host.granted && !host.complete && host.trouble.is_none();

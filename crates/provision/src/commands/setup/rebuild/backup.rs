@@ -5,13 +5,12 @@ use std::{
     fs::File,
     io::Read as _,
     path::Path,
-    time::Duration,
 };
 
 use api::{Failure, Operation, v1};
 use model::{
     HostId,
-    fleet::{Ban, Keyring, Operator},
+    fleet::{Ban, Keyring},
 };
 use serde::{Deserialize, de::IgnoredAny};
 
@@ -79,12 +78,8 @@ impl Backup {
 
     /// Replaces the new, empty cluster, unless an interrupted run has done so. Removes the backup's
     /// hosts.
-    pub(crate) async fn restore(
-        &self,
-        session: &mut Session,
-        timeout: Duration,
-        operator: &Operator,
-    ) -> Result<(), Failure> {
+    pub(crate) async fn restore(&self, session: &mut Session) -> Result<(), Failure> {
+        let operator = session.by("setup");
         let by = || Some(operator.clone().into());
         let current = session.client.cluster().await?.cluster;
         let rebuild = session.local.record.rebuild.get_or_insert_default();
@@ -99,7 +94,7 @@ impl Backup {
         }
         let timeout_message =
             ("the backup is not restored", "read `journalctl -t deployinatord` on the host");
-        let restored = cluster::poll(session, timeout_message, timeout, async |client| {
+        let restored = cluster::poll(session, timeout_message, session.timeout, async |client| {
             let cluster = cluster::show(client).await?;
             if cluster.cluster == empty {
                 Err("the empty cluster still answers".into())
