@@ -119,6 +119,11 @@ impl FleetRecord {
         self.services.get(service)?.active_site()
     }
 
+    /// The services that were not removed. They may have lost their hosts.
+    pub(crate) fn current_services(&self) -> impl Iterator<Item = &ServiceName> {
+        self.services.iter().filter(|(_, it)| !it.is_removed()).map(|(name, _)| name)
+    }
+
     /// The services that have a host.
     pub(crate) fn placed_services(&self) -> impl Iterator<Item = &ServiceName> {
         self.services.iter().filter(|(_, it)| !it.hosts.is_empty()).map(|(name, _)| name)

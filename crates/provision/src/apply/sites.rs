@@ -37,7 +37,7 @@ pub(crate) fn apply(session: &Session, front: &Front) -> Result<Vec<String>, Fai
         let write = Request::public(DROP_IN, OWN_DROP_IN);
         session.run(&host.ssh, "change Caddy's unit", &[write, Request::ReloadUnits])?;
     }
-    if front.sites.iter().any(|site| site.directives.is_some()) {
+    if front.sites.iter().any(|it| it.site.features.has_directives) {
         reload::protect_directives(session, host)?;
     }
 

@@ -26,8 +26,7 @@ use crate::{
         Planner,
         summary::{self, Summary},
     },
-    record::{self, FleetRecord},
-    unchanged,
+    record, unchanged,
 };
 
 /// Refuses options that contradict each other.
@@ -125,10 +124,9 @@ fn usage<T>(text: &str, next: &str) -> Result<T, Failure> {
     Err(Failure::usage(text, next))
 }
 
-/// Also completes `args` with the hosts and services that follow from the file or the record.
 async fn prepare(
     session: &Session,
-    args: &mut Setup,
+    args: &Setup,
     file: Option<FleetFile>,
 ) -> Result<Change, Failure> {
     let mut hosts = inspect_all(session, args)?;
@@ -154,14 +152,10 @@ async fn prepare(
     }
     transaction.readmit(hosts.iter().filter(|it| it.is_set_up(ca.as_deref())));
 
-    let stored = &transaction.record;
-    let request = SiteRequest::from_flags(args, stored)?;
-    if let Some(request) = &request {
-        request.check_owner(session, args, &status, stored)?;
-    }
-    let sites = site_requests(session, args, request, file.as_ref(), &hosts, stored).await?;
     let planner = Planner::new(session, args.clone(), transaction)?;
-    Planner { programs, file, sites, status, ..planner }.into_change(session).await
+    let mut planner = Planner { programs, file, status, ..planner };
+    request_sites(session, &mut planner).await?;
+    planner.into_change(session).await
 }
 
 /// Inspects the named hosts, and those of earlier runs unless they have left the cluster.
@@ -189,8 +183,7 @@ fn load_record(session: &Session, args: &Setup, hosts: &[Host]) -> Result<Transa
         });
         record.was_rebuilt |= args.rebuild;
         if args.rebuild && !args.restores_record {
-            let services = record.services.iter().filter(|(_, it)| !it.is_removed());
-            let names = crate::join(services.map(|(name, _)| name));
+            let names = crate::join(record.current_services());
             if !names.is_empty() {
                 session.warn(&format!(
                     "--rebuild uses your options, and not the recorded settings of {names}, except for directives. To get all back, use `deployinator recover` instead, or apply your export afterwards"
@@ -202,15 +195,15 @@ fn load_record(session: &Session, args: &Setup, hosts: &[Host]) -> Result<Transa
     })
 }
 
-async fn site_requests(
-    session: &Session,
-    args: &mut Setup,
-    from_flags: Option<SiteRequest>,
-    file: Option<&FleetFile>,
-    hosts: &[Host],
-    stored: &FleetRecord,
-) -> Result<Vec<SiteRequest>, Failure> {
-    let mut sites = Vec::from_iter(from_flags);
+/// Also completes the options with the hosts and services that follow from the file or the record.
+async fn request_sites(session: &Session, planner: &mut Planner) -> Result<(), Failure> {
+    let mut sites = Vec::from_iter(SiteRequest::from_flags(&planner.args, planner.stored())?);
+    for request in &sites {
+        request.check_owner(session, planner)?;
+    }
+
+    let Planner { args, file, hosts, transaction: Transaction { record: stored, .. }, .. } =
+        planner;
     if let Some(file) = file {
         from_file::check_hosts(file, hosts, stored)?;
         sites = from_file::site_requests(file, stored)?;
@@ -219,20 +212,15 @@ async fn site_requests(
         args.hosts.extend(hosts.iter().filter(runs_services).map(|host| host.ssh.clone()));
     }
     if args.restores_record {
-        args.service = stored
-            .services
-            .iter()
-            .filter(|(_, it)| !it.is_removed())
-            .map(|(name, _)| name.clone())
-            .collect();
+        args.service = stored.current_services().cloned().collect();
         for name in args.service.iter().filter(|name| stored.site(name).is_some()) {
             let mut request = SiteRequest::new(name.clone());
             request.options.fronts = hosts.iter().map(Host::name).collect();
             sites.push(request);
         }
     }
-    for (name, service) in stored.services.iter().filter(|(_, it)| !it.hosts.is_empty()) {
-        let Some(site) = service.active_site() else { continue };
+    for name in stored.placed_services() {
+        let Some(site) = stored.site(name) else { continue };
         let bare = hosts.iter().filter(|it| it.facts.caddy.site(name).is_none()).map(Host::name);
         let mut request = SiteRequest::new(name.clone());
         let fronts = &mut request.options.fronts;
@@ -244,15 +232,8 @@ async fn site_requests(
     }
 
     for request in &mut sites {
-        let added = match file {
-            Some(file) => {
-                file.services.get(&request.service).map(|it| it.hosts.clone()).unwrap_or_default()
-            }
-            None => {
-                hosts.iter().filter(|it| args.hosts.contains(&it.ssh)).map(Host::name).collect()
-            }
-        };
-        request.prepare(session, args, hosts, stored, &added).await?;
+        request.prepare(session, planner).await?;
     }
-    Ok(sites)
+    planner.sites = sites;
+    Ok(())
 }

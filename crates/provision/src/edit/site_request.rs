@@ -12,6 +12,7 @@ use crate::{
     inspect::facts::Host,
     join,
     options::{DEFAULT_ACME, Domain, Https, Setup},
+    plan::Planner,
     record::FleetRecord,
     resolve,
 };
@@ -77,15 +78,10 @@ impl SiteRequest {
     }
 
     /// In a project's folder, refuses to change the domains of another application.
-    pub(crate) fn check_owner(
-        &self,
-        session: &Session,
-        args: &Setup,
-        status: &api::v1::StatusResponse,
-        record: &FleetRecord,
-    ) -> Result<(), Failure> {
+    pub(crate) fn check_owner(&self, session: &Session, planner: &Planner) -> Result<(), Failure> {
+        let Planner { args, status, .. } = planner;
         let Self { service, options, .. } = self;
-        let current = record.site(service).map(|site| &site.options.domains);
+        let current = planner.stored().site(service).map(|site| &site.options.domains);
         if !options.no_domain && (options.domains.is_empty() || current == Some(&options.domains)) {
             return Ok(());
         }
@@ -117,14 +113,11 @@ impl SiteRequest {
         Err(Failure::rejected(text, &next))
     }
 
-    /// Checks the request, and chooses the front hosts. `added` are the service's new hosts.
+    /// Checks the request, and chooses the front hosts.
     pub(crate) async fn prepare(
         &mut self,
         session: &Session,
-        args: &Setup,
-        hosts: &[Host],
-        record: &FleetRecord,
-        added: &[HostId],
+        planner: &Planner,
     ) -> Result<(), Failure> {
         let Self { service, options, directives, acme_root, .. } = &*self;
         if let Some(cause) = directives.as_deref().and_then(config::lookalikes::odd_space) {
@@ -138,43 +131,73 @@ impl SiteRequest {
             return Err(Failure::usage(text, "name the root certificate of the ACME server"));
         }
 
-        check_front_options(options, hosts, record, service)?;
-        if args.file.is_none() {
-            confirm_default_ca(session, args, record, service)?;
+        self.check_front_options(planner)?;
+        if planner.file.is_none() {
+            self.confirm_default_ca(session, planner)?;
         }
-        let warnings = check_dropped_fronts(session, args, hosts, service).await?;
-        if !options.domains.is_empty() || !options.fronts.is_empty() {
-            self.fronts = choose_fronts(session, self, hosts, record, added).await?;
+        let names_fronts = !options.domains.is_empty() || !options.fronts.is_empty();
+        self.check_dropped_fronts(session, &planner.hosts).await?;
+        if names_fronts {
+            self.fronts = choose_fronts(session, planner, self).await?;
         }
-        self.warnings = warnings;
         Ok(())
     }
-}
 
-/// Asks for confirmation if a new site would use Let's Encrypt while another site uses a custom CA.
-/// The new site does not inherit that CA, which may be a private one or one for tests.
-fn confirm_default_ca(
-    session: &Session,
-    args: &Setup,
-    record: &FleetRecord,
-    service: &ServiceName,
-) -> Result<(), Failure> {
-    let mut sites = record.served_sites().map(|site| &site.options);
-    let is_new = !args.https.domains.is_empty() && record.site(service).is_none();
-    if !is_new || args.https.acme_directory.is_some() {
-        return Ok(());
+    fn check_front_options(&self, planner: &Planner) -> Result<(), Failure> {
+        let Self { service, options, .. } = self;
+        let known: Vec<HostId> = planner.hosts.iter().map(Host::name).collect();
+        let has_domain = !options.domains.is_empty() || planner.stored().site(service).is_some();
+        for (flag, names) in [("--front", &options.fronts), ("--no-front", &options.dropped_fronts)]
+        {
+            if let Some(name) = names.iter().find(|name| !known.contains(name)) {
+                let text = format!("{flag} names no host of the fleet: {name}");
+                return Err(Failure::usage(text, &format!("name one of these: {}", join(&known))));
+            }
+            if !names.is_empty() && !has_domain {
+                let text = format!("{flag} needs a site, and no host serves a domain of {service}");
+                return Err(Failure::usage(text, "add `--domain DOMAIN`"));
+            }
+        }
+        Ok(())
     }
-    let Some((directory, other)) =
-        sites.find_map(|site| Some((site.acme_directory.clone()?, site)))
-    else {
-        return Ok(());
-    };
-    let root = if other.has_acme_root { " --acme-root FILE" } else { "" };
-    session.warn(&format!(
-        "{service} gets its certificate from Let's Encrypt, unlike {}. For the same CA, add `--acme-directory {directory}{root}`",
-        other.service
-    ));
-    if args.ssh.dry_run { Ok(()) } else { session.confirm("use Let's Encrypt") }
+
+    /// Asks for confirmation if a new site would use Let's Encrypt while another site uses a custom
+    /// CA. The new site does not inherit that CA, which may be a private one or one for tests.
+    fn confirm_default_ca(&self, session: &Session, planner: &Planner) -> Result<(), Failure> {
+        let Self { service, options, .. } = self;
+        let is_new = !options.domains.is_empty() && planner.stored().site(service).is_none();
+        if !is_new || options.acme_directory.is_some() {
+            return Ok(());
+        }
+        let mut sites = planner.stored().served_sites().map(|site| &site.options);
+        let custom = sites.find_map(|site| Some((site.acme_directory.as_ref()?, site)));
+        let Some((directory, other)) = custom else { return Ok(()) };
+        let root = if other.has_acme_root { " --acme-root FILE" } else { "" };
+        session.warn(&format!(
+            "{service} gets its certificate from Let's Encrypt, unlike {}. For the same CA, add `--acme-directory {directory}{root}`",
+            other.service
+        ));
+        if planner.args.ssh.dry_run { Ok(()) } else { session.confirm("use Let's Encrypt") }
+    }
+
+    /// Checks that the hosts of `--no-front` may stop serving the site. A host that no longer has
+    /// the site is no error, so that an interrupted run can be repeated.
+    async fn check_dropped_fronts(
+        &mut self,
+        session: &Session,
+        hosts: &[Host],
+    ) -> Result<(), Failure> {
+        let Self { service, options, warnings, .. } = self;
+        let (dropped, others): (Vec<Host>, Vec<Host>) =
+            hosts.iter().cloned().partition(|host| options.dropped_fronts.contains(&host.name()));
+        for host in &dropped {
+            match host.facts.caddy.site(service) {
+                Some(it) => warnings.extend(check_departure(session, host, &it, &others).await?),
+                None => session.warn(&format!("{} is not a front host of {service}", host.name())),
+            }
+        }
+        Ok(())
+    }
 }
 
 fn read(file: &Path) -> Result<String, Failure> {
@@ -203,9 +226,7 @@ fn service(args: &Setup, record: &FleetRecord) -> Result<ServiceName, Failure> {
         candidates.extend(record.services.keys().filter(is_meant));
     }
     if candidates.is_empty() {
-        candidates.extend(
-            record.services.iter().filter(|(_, it)| !it.hosts.is_empty()).map(|(name, _)| name),
-        );
+        candidates.extend(record.placed_services());
     }
     let has_port = |name: &&ServiceName| args.project.get(*name).is_some_and(Option::is_some);
     if !args.service.is_empty()
@@ -227,55 +248,12 @@ fn service(args: &Setup, record: &FleetRecord) -> Result<ServiceName, Failure> {
     }
 }
 
-fn check_front_options(
-    options: &Https,
-    hosts: &[Host],
-    record: &FleetRecord,
-    service: &ServiceName,
-) -> Result<(), Failure> {
-    let has_domain = !options.domains.is_empty() || record.site(service).is_some();
-    for (flag, names) in [("--front", &options.fronts), ("--no-front", &options.dropped_fronts)] {
-        if let Some(name) = names.iter().find(|name| hosts.iter().all(|host| host.name() != **name))
-        {
-            let text = format!("{flag} names no host of the fleet: {name}");
-            let next = format!("name one of these: {}", join(hosts.iter().map(Host::name)));
-            return Err(Failure::usage(text, &next));
-        }
-        if !names.is_empty() && !has_domain {
-            let text = format!("{flag} needs a site, and no host serves a domain of {service}");
-            return Err(Failure::usage(text, "add `--domain DOMAIN`"));
-        }
-    }
-    Ok(())
-}
-
-/// Checks that the hosts of `--no-front` may stop serving the site, and returns the warnings. A
-/// host that no longer has the site is no error, so that an interrupted run can be repeated.
-async fn check_dropped_fronts(
-    session: &Session,
-    args: &Setup,
-    hosts: &[Host],
-    service: &ServiceName,
-) -> Result<Vec<String>, Failure> {
-    let (dropped, others): (Vec<Host>, Vec<Host>) =
-        hosts.iter().cloned().partition(|host| args.https.dropped_fronts.contains(&host.name()));
-    let mut warnings = Vec::new();
-    for host in &dropped {
-        match host.facts.caddy.site(service) {
-            Some(site) => warnings.extend(check_departure(session, host, &site, &others).await?),
-            None => session.warn(&format!("{} is not a front host of {service}", host.name())),
-        }
-    }
-    Ok(warnings)
-}
-
 async fn choose_fronts(
     session: &Session,
+    planner: &Planner,
     SiteRequest { service, options, .. }: &SiteRequest,
-    hosts: &[Host],
-    record: &FleetRecord,
-    added: &[HostId],
 ) -> Result<Vec<HostId>, Failure> {
+    let record = planner.stored();
     let earlier = record.site(service).map(|site| &site.options);
     let domains = options.domains_or(earlier);
     let mut resolved = Vec::new();
@@ -289,7 +267,7 @@ async fn choose_fronts(
         ));
     }
     let mut candidates = Vec::new();
-    for host in hosts.iter().filter(|host| !options.dropped_fronts.contains(&host.name())) {
+    for host in planner.hosts.iter().filter(|host| !options.dropped_fronts.contains(&host.name())) {
         candidates.push((host, session.addresses(host).await));
     }
     let is_front = |host: &Host| {
@@ -301,8 +279,11 @@ async fn choose_fronts(
         // Among equals, the first host wins.
         let best = candidates.iter().min_by_key(|(host, addresses)| {
             let is_target = resolved.iter().any(|(_, found)| !found.is_disjoint(addresses));
-            let runs_it = host.facts.files.services().contains(service.as_str())
-                || added.contains(&host.name());
+            let gets_it = match &planner.file {
+                Some(file) => file.services_of(&host.name()).contains(service),
+                None => planner.args.hosts.contains(&host.ssh),
+            };
+            let runs_it = gets_it || host.facts.files.services().contains(service.as_str());
             (!is_target, !runs_it)
         });
         fronts.push(

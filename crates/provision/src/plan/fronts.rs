@@ -1,6 +1,9 @@
 //! Derives Caddy's sites on each front host from the record.
 
-use std::{collections::BTreeSet, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use api::Failure;
 use config::Service;
@@ -13,6 +16,7 @@ use super::{
     sites::FRONT_LIMIT,
 };
 use crate::{
+    inspect::caddy::DEFAULT_PAGE,
     options::Feature,
     record::{FleetRecord, SiteRecord, site::Site},
 };
@@ -33,11 +37,11 @@ impl Planner {
             let mut front =
                 Front { host: host.clone(), sites: own.collect(), warnings: Vec::new() };
             // The directives may restrict access, so the site must not be written without them.
-            if let Some(FrontSite { site, .. }) = front
-                .sites
-                .iter()
-                .find(|it| it.site.features.has_directives && it.directives.is_none())
-            {
+            let lacks_file = |it: &&FrontSite| {
+                it.site.features.has_directives
+                    && !it.files.contains_key(&it.site.directives_file())
+            };
+            if let Some(FrontSite { site, .. }) = front.sites.iter().find(lacks_file) {
                 let next = format!(
                     "pass them again: `deployinator setup --service {} --directives FILE`",
                     site.service
@@ -118,7 +122,7 @@ impl Planner {
         if self.stored().site(service).is_some() || self.request(service)?.directives.is_some() {
             return None;
         }
-        if planned.directives.is_some() {
+        if planned.site.features.has_directives {
             return Some(format!(
                 "{service} gets the directives of its former site; `--disable directives` removes them"
             ));
@@ -138,11 +142,11 @@ impl Planner {
             plans.iter().filter_map(|plan| self.backend(name, plan)).collect();
         let ports: BTreeSet<u16> =
             backends.iter().flat_map(|it| it.ports.iter().copied()).collect();
+        let mut files = BTreeMap::from([(site.options.page_file(), DEFAULT_PAGE.to_owned())]);
+        files.extend(site.attachments().map(|(_, name, text)| (name, text.clone())));
         FrontSite {
             site: Site { ports: ports.into_iter().collect(), ..site.options.clone() },
-            page: site.page.clone(),
-            acme_root: site.acme_root.clone(),
-            directives: site.active_directives().cloned(),
+            files,
             is_requested: self.request(name).is_some_and(|it| it.fronts.contains(front)),
             peers: peers(site, front, plans),
             is_new: self.is_new_site(name),

@@ -11,11 +11,7 @@ use config::CheckBalancer;
 use model::HostId;
 
 pub(crate) use self::challenges::Peer;
-use crate::{
-    inspect::{caddy::DEFAULT_PAGE, facts::Host},
-    options::Destination,
-    record::site::Site,
-};
+use crate::{inspect::facts::Host, options::Destination, record::site::Site};
 
 pub(crate) const HTTP_PORT: u16 = 80;
 pub(crate) const CADDY_PORTS: [u16; 2] = [HTTP_PORT, 443];
@@ -33,10 +29,8 @@ pub(crate) struct FrontSite {
     pub(crate) site: Site,
     pub(crate) backends: Vec<Backend>,
     pub(crate) peers: Vec<Peer>,
-    /// The maintenance page. `None` means the default one.
-    pub(crate) page: Option<String>,
-    pub(crate) acme_root: Option<String>,
-    pub(crate) directives: Option<String>,
+    /// Its attachments by name, and the default maintenance page if it has no other.
+    pub(crate) files: BTreeMap<String, String>,
     /// `--domain` or `--front` names this site and this host.
     pub(crate) is_requested: bool,
     pub(crate) is_new: bool,
@@ -80,14 +74,10 @@ impl Front {
     pub(crate) fn files(&self, is_recent: bool) -> BTreeMap<String, String> {
         let mut files = self.host.facts.caddy.other_files();
         for planned in &self.sites {
-            let FrontSite { site, page, acme_root, .. } = planned;
-            files.insert(
-                site.site_file(),
-                caddyfile::site(planned, is_recent) + &challenges::block(planned),
-            );
-            files.insert(site.page_file(), page.clone().unwrap_or_else(|| DEFAULT_PAGE.to_owned()));
-            files.extend(acme_root.clone().map(|root| (site.root_file(), root)));
-            files.extend(planned.directives.clone().map(|text| (site.directives_file(), text)));
+            let FrontSite { site, backends, files: attachments, .. } = planned;
+            let text = caddyfile::site(site, backends, attachments, is_recent);
+            files.insert(site.site_file(), text + &challenges::block(planned));
+            files.extend(attachments.clone());
         }
 
         let mut kept = files.clone();
@@ -107,17 +97,7 @@ impl Front {
         let caddy = &self.host.facts.caddy;
         let site = caddy.site(&planned.site.service)?;
         let text = caddy.files.get(&site.site_file())?;
-        let current = FrontSite {
-            acme_root: site.has_acme_root.then(String::new),
-            directives: site.features.has_directives.then(String::new),
-            site,
-            backends: Vec::new(),
-            peers: Vec::new(),
-            page: None,
-            is_requested: false,
-            is_new: false,
-        };
-        let generated = caddyfile::site(&current, false);
+        let generated = caddyfile::site(&site, &[], &caddy.files, false);
 
         let block = text.lines().take_while(|line| *line != "}");
         let own = block

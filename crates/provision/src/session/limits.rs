@@ -255,7 +255,7 @@ pub(crate) fn describe(folder: &Path, record: &FleetRecord) -> Result<Vec<String
     for SeenBan { ban, added_at_ms, .. } in bans(folder)? {
         lines.push(format!("ban, added {}: {ban}", age(added_at_ms)));
     }
-    for name in record.services.iter().filter(|(_, it)| !it.is_removed()).map(|(name, _)| name) {
+    for name in record.current_services() {
         let Some(seen) = last_policy(folder, record, name)? else { continue };
         let when =
             if seen.seen_at_ms == 0 { format!("at least {saved}") } else { age(seen.seen_at_ms) };

@@ -1,9 +1,16 @@
 //! The Caddyfile of one site.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
 
-use super::{Backend, FrontSite, features};
-use crate::{inspect::caddy::SITES_DIR, join, record::site::Hold};
+use super::{Backend, features};
+use crate::{
+    inspect::caddy::SITES_DIR,
+    join,
+    record::site::{Hold, Site},
+};
 
 /// Without buffering, Caddy 2.6 closes a request's body when a host refuses the connection, and
 /// cannot try another host. Later versions need it too: they can cut off a response that arrives
@@ -33,18 +40,21 @@ const RETRY_UNSENT: &str = "\t\tlb_retry_match {
 /// Caddy's default, which any other matcher turns off.
 const RETRY_GETS: &str = "\t\tlb_retry_match {\n\t\t\tmethod GET\n\t\t}\n";
 
-/// `is_recent` is whether Caddy is 2.9 or later.
-pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
+/// `files` are those beside it. `is_recent` is whether Caddy is 2.9 or later.
+pub(super) fn site(
+    site: &Site,
+    backends: &[Backend],
+    files: &BTreeMap<String, String>,
+    is_recent: bool,
+) -> String {
     let mut tls = String::new();
-    if let Some(directory) = &site.site.acme_directory {
-        let root = site
-            .acme_root
-            .as_ref()
-            .map(|_| format!("\t\tca_root {SITES_DIR}/{}\n", site.site.root_file()));
+    if let Some(directory) = &site.acme_directory {
+        let file = site.root_file();
+        let root = files.contains_key(&file).then(|| format!("\t\tca_root {SITES_DIR}/{file}\n"));
         tls = format!("\ttls {{\n\t\tca {directory}\n{}\t}}\n", root.unwrap_or_default());
     }
     let (refusals, failed) =
-        if site.directives.is_some() { (PASS_REFUSALS, " @failed") } else { ("", "") };
+        if site.features.has_directives { (PASS_REFUSALS, " @failed") } else { ("", "") };
     format!(
         r#"{first_line}
 # "deployinator setup" rewrites this file.
@@ -66,12 +76,12 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
 	}}
 }}
 "#,
-        first_line = site.site.first_line(),
-        domains = join(&site.site.domains),
+        first_line = site.first_line(),
+        domains = join(&site.domains),
         features = features::in_site(site, is_recent),
-        proxy = proxy(site, is_recent),
-        host = features::lower_case_host(&site.site, "\t\t"),
-        page = site.site.page_file(),
+        proxy = proxy(site, backends, is_recent),
+        host = features::lower_case_host(site, "\t\t"),
+        page = site.page_file(),
     )
 }
 
@@ -88,7 +98,7 @@ pub(super) fn is_equivalent(old: &str, new: &str) -> bool {
     old.eq(new)
 }
 
-fn proxy(FrontSite { site, backends, .. }: &FrontSite, is_recent: bool) -> String {
+fn proxy(site: &Site, backends: &[Backend], is_recent: bool) -> String {
     let Some(Backend { check, .. }) = backends.first() else { return "\terror 503".to_owned() };
     let mut upstreams = Vec::new();
     let mut names = Vec::new();

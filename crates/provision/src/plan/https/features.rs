@@ -1,7 +1,6 @@
 //! The directives for a site's optional features. All of them work in Caddy 2.6, and need no global
 //! option.
 
-use super::FrontSite;
 use crate::{
     inspect::caddy::{SITES_DIR, access_log},
     options::{Domain, TrustedProxy},
@@ -33,7 +32,7 @@ const COMPRESSED_TYPES: [&str; 13] = [
 ];
 
 /// The lines for the site's block.
-pub(super) fn in_site(FrontSite { site, directives, .. }: &FrontSite, is_recent: bool) -> String {
+pub(super) fn in_site(site: &Site, is_recent: bool) -> String {
     let features = &site.features;
     let mut text: String =
         site.redirects().enumerate().map(|(index, (from, to))| redirect(index, from, to)).collect();
@@ -44,7 +43,9 @@ pub(super) fn in_site(FrontSite { site, directives, .. }: &FrontSite, is_recent:
         (!features.trusted_proxies.is_empty()).then(|| visitor_address(&features.trusted_proxies)),
     );
     text.extend(
-        directives.is_some().then(|| format!("\timport {SITES_DIR}/{}\n", site.directives_file())),
+        features
+            .has_directives
+            .then(|| format!("\timport {SITES_DIR}/{}\n", site.directives_file())),
     );
     text
 }
