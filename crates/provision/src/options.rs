@@ -5,9 +5,28 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf, str::FromStr, 
 use clap::{Args, ValueEnum};
 use ipnet::IpNet;
 use model::{HostId, ServiceName};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::record::site::{Hold, Site};
+
+/// Files have these values in the same form as the command line.
+macro_rules! stored_as_text {
+    ($($name:ty),+) => {$(
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.collect_str(self)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+            }
+        }
+    )+};
+}
+
+stored_as_text!(Destination, Domain, Hold, TrustedProxy);
 
 /// Options of the commands that reach hosts by SSH.
 #[derive(Debug, Clone, Default, Args)]
@@ -220,8 +239,7 @@ pub enum Feature {
 }
 
 /// A proxy that appends the visitor's address to `X-Forwarded-For`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TrustedProxy {
     Cloudflare,
     Network(IpNet),
@@ -244,19 +262,11 @@ impl FromStr for TrustedProxy {
     }
 }
 
-impl TryFrom<String> for TrustedProxy {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-impl From<TrustedProxy> for String {
-    fn from(proxy: TrustedProxy) -> Self {
-        match proxy {
-            TrustedProxy::Cloudflare => "cloudflare".to_owned(),
-            TrustedProxy::Network(network) => network.to_string(),
+impl fmt::Display for TrustedProxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cloudflare => f.write_str("cloudflare"),
+            Self::Network(network) => network.fmt(f),
         }
     }
 }
@@ -304,8 +314,7 @@ The hosts join the fleet named by --fleet, or the default fleet, or a new fleet 
 Run it again to add hosts or to resume. Files that you have edited are kept.";
 
 /// A DNS name that is safe to write into a Caddyfile, and to pass to a script.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Domain(String);
 
 impl FromStr for Domain {
@@ -335,14 +344,6 @@ impl FromStr for Domain {
     }
 }
 
-impl TryFrom<String> for Domain {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
 impl fmt::Display for Domain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
@@ -359,8 +360,7 @@ pub(crate) fn acme_directory(url: &str) -> Result<String, &'static str> {
 }
 
 /// An SSH destination that is safe to pass to `ssh`, which may expand it in a `ProxyCommand`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Destination {
     text: String,
     /// The name that a new host gets in the fleet.
@@ -386,20 +386,6 @@ impl FromStr for Destination {
         let name =
             name.parse().map_err(|error| format!("{error}; use an alias from ~/.ssh/config"))?;
         Ok(Self { text: text.to_owned(), name })
-    }
-}
-
-impl TryFrom<String> for Destination {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
-    }
-}
-
-impl From<Destination> for String {
-    fn from(destination: Destination) -> Self {
-        destination.text
     }
 }
 

@@ -6,12 +6,12 @@ use std::{collections::BTreeSet, path::Path};
 
 use api::Failure;
 use model::fleet::{LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7};
-use sha2::{Digest as _, Sha256};
 
 use self::source::Source;
 use crate::{
     Report, Request, Session,
     inspect::facts::{Host, version_number},
+    record::view::digest,
     ssh::Fault,
 };
 
@@ -78,13 +78,9 @@ impl Build {
     /// Whether a report of [`Request::InspectPrograms`] shows these programs.
     pub fn is_installed(&self, report: &Report) -> bool {
         let mut wanted =
-            self.programs.iter().map(|it| format!("{} {}", it.name, sha256(&it.content)));
+            self.programs.iter().map(|it| format!("{} {}", it.name, digest(&it.content)));
         wanted.all(|wanted| report.all("checksum").any(|found| found == wanted))
     }
-}
-
-fn sha256(content: &[u8]) -> String {
-    Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Refuses an agent that would exit because the fleet's level is too high for it. `version` is its

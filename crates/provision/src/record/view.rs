@@ -45,8 +45,8 @@ impl Difference {
     }
 }
 
-pub(crate) fn digest(text: &str) -> String {
-    Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+pub(crate) fn digest(content: &(impl AsRef<[u8]> + ?Sized)) -> String {
+    Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
 impl FleetRecord {
@@ -130,7 +130,7 @@ impl SiteRecord {
             ("domains", list(&self.options.domains)),
             ("fronts", list(&self.fronts)),
             ("redirect", list(&features.redirects)),
-            ("trusted_proxy", list(features.trusted_proxies.iter().cloned().map(String::from))),
+            ("trusted_proxy", list(&features.trusted_proxies)),
             ("compress", Some(features.compresses.into())),
             ("access_log", Some(features.has_access_log.into())),
             ("hold", features.hold.map(|hold| hold.to_string().into())),

@@ -12,8 +12,8 @@ use flate2::read::GzDecoder;
 use httpclient::{Client, Limits, Url};
 use ports::fault::Chain;
 
-use super::{Build, NAMES, Program, sha256};
-use crate::Session;
+use super::{Build, NAMES, Program};
+use crate::{Session, record::view::digest};
 
 const CHECKSUMS: &str = "SHA256SUMS";
 const MAX_BYTES: u64 = 1 << 30;
@@ -149,7 +149,7 @@ fn find_tarball<'a>(
 }
 
 fn unpack(name: &str, tarball: &[u8], checksum: &str) -> Result<Build, Failure> {
-    let found = sha256(tarball);
+    let found = digest(tarball);
     if !found.eq_ignore_ascii_case(checksum) {
         let text = format!("the SHA-256 of {name} is {found}, but {CHECKSUMS} has {checksum}");
         return Err(Failure::usage(text, "build or download it again, or check its source"));
@@ -228,10 +228,10 @@ mod tests {
         }
         let tarball = builder.into_inner().unwrap().finish().unwrap();
         assert_eq!(
-            unpack("a.tar.gz", &tarball, &sha256(&tarball)).unwrap().processor,
+            unpack("a.tar.gz", &tarball, &digest(&tarball)).unwrap().processor,
             Some("aarch64")
         );
-        assert!(unpack("a.tar.gz", &tarball, &sha256(b"")).err().unwrap().text.contains("SHA-256"));
+        assert!(unpack("a.tar.gz", &tarball, &digest(b"")).err().unwrap().text.contains("SHA-256"));
     }
 
     #[test]

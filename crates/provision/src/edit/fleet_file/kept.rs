@@ -4,7 +4,7 @@ use toml::{Table, Value};
 
 use super::{
     FleetFile, policy,
-    settings::{Key, Values, dotted, flatten, parts},
+    settings::{Key, Values, dotted, flatten, on_hosts, parts},
 };
 use crate::{join, record::files};
 
@@ -155,17 +155,6 @@ fn hosts_of<'a>(key: &'a Key, exported: &'a Values) -> impl Iterator<Item = &'a 
         (table, ["host", host, "ssh"]) => (table != "host" || *host == key[1]).then_some(*host),
         _ => None,
     })
-}
-
-/// A setting or attachment can stand in the table of the fleet, of a service, or of a host.
-fn on_hosts(key: &Key) -> Key {
-    match parts(key)[..] {
-        ["settings", ..] => key[1..].to_vec(),
-        ["host", _, "settings", ..] => key[3..].to_vec(),
-        ["service", _, "settings", ..] => [&key[..2], &key[3..]].concat(),
-        ["host" | "service", _, "files", _] => key[2..].to_vec(),
-        _ => key.clone(),
-    }
 }
 
 /// Whether `setup` chooses this value if a file has none.

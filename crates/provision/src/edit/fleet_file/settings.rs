@@ -48,6 +48,17 @@ pub(crate) fn dotted(key: &[String]) -> String {
     key.iter().map(spell).collect::<Vec<_>>().join(".")
 }
 
+/// A setting or attachment can stand in the table of the fleet, of a service, or of a host.
+pub(super) fn on_hosts(key: &Key) -> Key {
+    match parts(key)[..] {
+        ["settings", ..] => key[1..].to_vec(),
+        ["host", _, "settings", ..] => key[3..].to_vec(),
+        ["service", _, "settings", ..] => [&key[..2], &key[3..]].concat(),
+        ["host" | "service", _, "files", _] => key[2..].to_vec(),
+        _ => key.clone(),
+    }
+}
+
 /// One `key = value` line for each value.
 pub(crate) fn lines(values: &Values) -> String {
     values
@@ -143,32 +154,21 @@ fn file_name(attachment: &Attachment) -> String {
 }
 
 impl FleetFile {
-    /// Each setting, with its key in this file and its key on the hosts.
-    fn all_settings(&self) -> Vec<(Key, Key, Value)> {
-        let mut tables = vec![(key(&["settings"]), Key::new(), &self.settings)];
+    /// Each setting, with its key in this file.
+    fn all_settings(&self) -> Vec<(Key, Value)> {
+        let mut all = Vec::from_iter(flatten(&self.settings, &key(&["settings"])));
         for (name, it) in &self.services {
-            let prefix = key(&["service", name.as_str()]);
-            tables.push((key(&["service", name.as_str(), "settings"]), prefix, &it.settings));
+            all.extend(flatten(&it.settings, &key(&["service", name.as_str(), "settings"])));
         }
         for (name, it) in &self.hosts {
-            tables.push((key(&["host", name.as_str(), "settings"]), Key::new(), &it.settings));
-        }
-
-        let mut all = Vec::new();
-        for (place, prefix, table) in tables {
-            for (key, value) in flatten(table, &[]) {
-                all.push((
-                    [place.clone(), key.clone()].concat(),
-                    [prefix.clone(), key].concat(),
-                    value,
-                ));
-            }
+            all.extend(flatten(&it.settings, &key(&["host", name.as_str(), "settings"])));
         }
         all
     }
 
     pub(super) fn check_settings(&self) -> Result<(), Failure> {
-        for (place, key, value) in self.all_settings() {
+        for (place, value) in self.all_settings() {
+            let key = on_hosts(&place);
             let name = dotted(&key);
             let cause = if files::is_secret(&name, &value.to_string()) {
                 "may have a password; move it to an attachment in `files`"
@@ -207,7 +207,8 @@ impl FleetFile {
 
         // An unknown table is reported without the keys in it.
         let settings = self.all_settings();
-        let named = settings.iter().filter_map(|(place, key, _)| {
+        let named = settings.iter().filter_map(|(place, _)| {
+            let key = on_hosts(place);
             let is_named = |length: &usize| match dotted(&key[..*length]) {
                 name if *length == 1 => failure.text.contains(&format!(": {name}: ")),
                 name => words.contains(&name.as_str()),

@@ -119,7 +119,7 @@ impl Site {
             self.redirects().map(|(from, to)| format!("a redirect from {from} to {to}")).collect();
         parts.extend(features.compresses.then(|| "compression".to_owned()));
         parts.extend(features.has_access_log.then(|| "an access log".to_owned()));
-        let proxies = features.trusted_proxies.iter().cloned().map(String::from);
+        let proxies = features.trusted_proxies.iter();
         parts.extend(proxies.map(|proxy| format!("the trusted proxy {proxy}")));
         parts.extend(features.has_directives.then(|| "your directives".to_owned()));
         parts.extend(features.hold.map(|hold| format!("a hold of {hold}")));

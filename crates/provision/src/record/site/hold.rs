@@ -2,10 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use serde::{Deserialize, Serialize};
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hold {
     seconds: u64,
 }
@@ -25,20 +22,6 @@ impl FromStr for Hold {
             return Err("a hold must be whole seconds from 3s to 10m, such as 60s");
         }
         Ok(Self { seconds })
-    }
-}
-
-impl TryFrom<String> for Hold {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
-    }
-}
-
-impl From<Hold> for String {
-    fn from(hold: Hold) -> Self {
-        hold.to_string()
     }
 }
 
