@@ -10,7 +10,10 @@ use provision::{
     saved_fleets::Fleets,
 };
 
-use super::{confirm, connection};
+use super::{
+    confirm,
+    connection::{invalid_agents, saved_fleets},
+};
 use crate::{
     args::{self, GlobalOptions, SshArgs},
     commands::{Context, operator_name},
@@ -23,22 +26,16 @@ use crate::{
 pub(crate) async fn open(context: &Context, args: &SshArgs) -> Result<Session, Failure> {
     let options = &context.options;
     check_options(options)?;
-    start(
-        options,
-        args,
-        LocalState::open(connection::saved_fleets()?, options.fleet.as_deref(), args.dry_run)?,
-    )?
-    .with_cluster()
-    .await
+    let local = LocalState::open(saved_fleets()?, options.fleet.as_deref(), args.dry_run)?;
+    start(Terminal::new(options), options, args, local)?.with_cluster().await
 }
 
 /// Opens a fleet whose folder may be lost, or whose certificates may no longer work.
 pub(crate) fn without_credentials(context: &Context, args: &SshArgs) -> Result<Session, Failure> {
     let options = &context.options;
     check_options(options)?;
-    let local =
-        LocalState::open_any(connection::saved_fleets()?, options.fleet.as_deref(), args.dry_run)?;
-    start(options, args, local)
+    let local = LocalState::open_any(saved_fleets()?, options.fleet.as_deref(), args.dry_run)?;
+    start(Terminal::new(options), options, args, local)
 }
 
 /// Opens a fleet that `setup` has created. `fallback_hint` is the advice for any other fleet.
@@ -48,14 +45,10 @@ pub(crate) async fn existing(
     fallback_hint: &str,
 ) -> Result<Session, Failure> {
     let options = &context.options;
-    let local = LocalState::open_existing(
-        connection::saved_fleets()?,
-        options.fleet.as_deref(),
-        args.dry_run,
-        fallback_hint,
-    )?;
+    let fleet = options.fleet.as_deref();
+    let local = LocalState::open_existing(saved_fleets()?, fleet, args.dry_run, fallback_hint)?;
     check_options(options)?;
-    let session = start(options, args, local)?.with_cluster().await?;
+    let session = start(Terminal::new(options), options, args, local)?.with_cluster().await?;
     session.progress(&format!("checking the hosts of fleet {}", session.local.fleet));
     Ok(session)
 }
@@ -65,13 +58,8 @@ pub(crate) async fn for_export(context: &Context, args: &SshArgs) -> Result<Sess
     let options = &context.options;
     check_options(options)?;
     let hint = "otherwise the tool that installed the hosts describes them";
-    let local = LocalState::open_existing(
-        connection::saved_fleets()?,
-        options.fleet.as_deref(),
-        false,
-        hint,
-    )?;
-    start_with(Terminal(None), options, args, local)?.with_cluster().await
+    let local = LocalState::open_existing(saved_fleets()?, options.fleet.as_deref(), false, hint)?;
+    start(Terminal(None), options, args, local)?.with_cluster().await
 }
 
 /// Opens a fleet without its lock, because a backup must not block a colleague's command.
@@ -79,29 +67,19 @@ pub(crate) async fn for_backup(context: &Context) -> Result<Session, Failure> {
     let options = &context.options;
     check_options(options)?;
     let hint = "otherwise use --to, and `deployinator data save SERVICE --to FILE`";
-    let local = LocalState::open_existing(
-        connection::saved_fleets()?,
-        options.fleet.as_deref(),
-        true,
-        hint,
-    )?;
+    let local = LocalState::open_existing(saved_fleets()?, options.fleet.as_deref(), true, hint)?;
     let terminal = Terminal(Some(context.printer.another().into()));
-    start_with(terminal, options, &SshArgs::default(), local)?.with_cluster().await
+    start(terminal, options, &SshArgs::default(), local)?.with_cluster().await
 }
 
-fn start(options: &GlobalOptions, args: &SshArgs, local: LocalState) -> Result<Session, Failure> {
-    let printer = Printer::new(options.output, options.color);
-    start_with(Terminal(Some(printer.into())), options, args, local)
-}
-
-fn start_with(
+fn start(
     terminal: Terminal,
     options: &GlobalOptions,
     args: &SshArgs,
     local: LocalState,
 ) -> Result<Session, Failure> {
-    let agents = args::agents_from_option::<api::Address>(&options.agents)
-        .map_err(connection::invalid_agents)?;
+    let agents =
+        args::agents_from_option::<api::Address>(&options.agents).map_err(invalid_agents)?;
     if !local.is_default()? {
         set_fleet_options(format!("--fleet {}", local.fleet));
     }
@@ -160,6 +138,12 @@ pub(crate) fn dry_run(done: Done) -> Done {
 }
 
 struct Terminal(Option<RefCell<Printer>>);
+
+impl Terminal {
+    fn new(options: &GlobalOptions) -> Self {
+        Self(Some(Printer::new(options.output, options.color).into()))
+    }
+}
 
 #[ports::async_trait(?Send)]
 impl Frontend for Terminal {
