@@ -19,6 +19,7 @@ use crate::{
     Request, Session,
     change::Change,
     check::readiness,
+    failures::with_note,
     incomplete, join,
     local::{CERTIFICATE_DAYS, RecordedHost},
     options::Setup,
@@ -135,15 +136,11 @@ impl Change {
         for edit in edits {
             let host = &edit.host;
             if edit.is_change() && !host.is_new() {
-                edit.write(session).map_err(|mut failure| {
-                    if !changed.is_empty() {
-                        failure.text = format!(
-                            "{}\n  these keep the new one: {}",
-                            failure.text,
-                            join(&changed)
-                        );
+                edit.write(session).map_err(|failure| match changed.is_empty() {
+                    true => failure,
+                    false => {
+                        with_note(failure, &format!("these keep the new one: {}", join(&changed)))
                     }
-                    failure
                 })?;
                 changed.push(host.name());
             }
@@ -211,12 +208,7 @@ fn recorded_host(session: &Session, plan: &Edit) -> RecordedHost {
     // Keep a recorded address even if the agent now listens on all interfaces: the user may have
     // widened `agent.listen` for another purpose.
     let keeps_address = plan.host.facts.ssh_address != Some(address.ip())
-        && session
-            .local
-            .record
-            .hosts
-            .iter()
-            .any(|it| it.name == name && it.agent == address.to_string());
+        && session.local.record.host(&name).is_some_and(|it| it.agent == address.to_string());
     let agent = match keeps_address && !plan.host.is_new() {
         true => address.to_string(),
         false => session.agent_address(&plan.host, &plan.settings),

@@ -122,13 +122,13 @@ impl Change {
 /// The files of a host, if the rest of the fleet stays as it is.
 fn derive(session: &Session, transaction: &Transaction, host: &Host) -> Result<Edit, Failure> {
     let name = host.name();
+    let found = &host.facts.files;
     let mut after = transaction.record.derive(&name);
-    after.0.extend(host.facts.files.only(INVENTORY_FILE).0);
+    after.0.extend(found.only(INVENTORY_FILE).0);
     if !transaction.outdated.contains(&name) {
         // A site's file changes only together with Caddy's.
         after.0.retain(|name, _| !is_derived(name));
-        let found = host.facts.files.clone().with_only(&after.service_names());
-        after.0.extend(found.0.into_iter().filter(|(name, _)| is_derived(name)));
+        after.0.extend(found.filter(is_derived).with_only(&after.service_names()).0);
     }
     Edit::new(host.clone(), after, session.local.own_name().as_deref())
 }

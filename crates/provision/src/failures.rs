@@ -13,8 +13,19 @@ pub fn lost_host_hint(name: &HostId) -> String {
 
 /// Adds a note that no host was changed. For failures that occur before the first change.
 pub fn unchanged(failure: impl Into<Failure>) -> Failure {
+    with_note(failure, "no host was changed")
+}
+
+/// Adds a line to the failure's text.
+pub(crate) fn with_note(failure: impl Into<Failure>, note: &str) -> Failure {
     let failure = failure.into();
-    Failure { text: format!("{}\n  no host was changed", failure.text), ..failure }
+    Failure { text: format!("{}\n  {note}", failure.text), ..failure }
+}
+
+/// Adds a further remedy to the failure's advice.
+pub fn with_hint(failure: Failure, hint: &str) -> Failure {
+    let next = failure.next.map_or(hint.to_owned(), |next| format!("{next}; {hint}"));
+    Failure { next: Some(next), ..failure }
 }
 
 /// Adds the advice to run the command again. For failures that occur after a host was changed.

@@ -33,7 +33,7 @@ pub use self::{
     check::departure::check_departure,
     commands::{export::export, recover, replace_ca, setup},
     edit::fleet_file::FleetFile,
-    failures::{RECOVER_HINT, collect_all, incomplete, lost_host_hint, unchanged},
+    failures::{RECOVER_HINT, collect_all, incomplete, lost_host_hint, unchanged, with_hint},
     inspect::{
         caddy::access_log,
         facts::{Host, version_number},

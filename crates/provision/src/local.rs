@@ -69,6 +69,26 @@ pub struct Restore {
 }
 
 impl Record {
+    pub(crate) fn new(admin: HostId) -> Self {
+        Self {
+            admin,
+            hosts: Vec::new(),
+            formed: false,
+            pending_grants: Vec::new(),
+            pending_policies: Vec::new(),
+            pending_probations: Vec::new(),
+            ssh_config: None,
+            pending_ca: None,
+            rebuild: None,
+            is_recovering: false,
+            restore: None,
+        }
+    }
+
+    pub fn host(&self, name: &HostId) -> Option<&RecordedHost> {
+        self.hosts.iter().find(|host| host.name == *name)
+    }
+
     /// A rebuilt host is the oldest. Any other host belongs to a fleet that has gone on without the
     /// backup.
     pub(crate) fn unfinished_restore(&self) -> Option<&Restore> {
@@ -92,24 +112,6 @@ pub struct Rebuild {
     pub is_restored: bool,
     /// The new host.
     pub host: Option<Destination>,
-}
-
-impl Record {
-    pub(crate) fn new(admin: HostId) -> Self {
-        Self {
-            admin,
-            hosts: Vec::new(),
-            formed: false,
-            pending_grants: Vec::new(),
-            pending_policies: Vec::new(),
-            pending_probations: Vec::new(),
-            ssh_config: None,
-            pending_ca: None,
-            rebuild: None,
-            is_recovering: false,
-            restore: None,
-        }
-    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

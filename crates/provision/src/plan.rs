@@ -117,8 +117,7 @@ struct Draft<'a> {
     host: &'a Host,
     address: SocketAddr,
     inventory: Option<String>,
-    copied_from: Option<HostId>,
-    warnings: Vec<String>,
+    setup: HostSetup,
 }
 
 impl Draft<'_> {
@@ -165,11 +164,9 @@ impl Planner {
         let (mut drafts, files): (Vec<_>, Vec<_>) = edited.into_iter().unzip();
         let mut record = self.stored().clone();
         record.set_hosts(self.hosts.iter().zip(files).map(|(host, files)| host.with_files(files)));
-        record.disables_jobs = self
-            .file
-            .as_ref()
-            .and_then(|file| file.jobs)
-            .map_or(record.disables_jobs, |jobs| !jobs);
+        if let Some(jobs) = self.file.as_ref().and_then(|file| file.jobs) {
+            record.disables_jobs = !jobs;
+        }
         self.edit_sites(&mut record)?;
         self.choose_ports(&mut record, &mut drafts)?;
 
@@ -266,14 +263,13 @@ impl Planner {
             self.stored().files_of(&host.name())
         };
         files.0.retain(|name, _| !files::is_derived(name));
-        let mut warnings = Vec::new();
-        let mut copied_from = None;
+        let mut setup = HostSetup::default();
         if host.is_new() {
-            copied_from = self.add_first_files(host, &mut files, &mut warnings);
+            setup.copied_from = self.add_first_files(host, &mut files, &mut setup.warnings);
             let wildcard = self.wildcard(host, address);
             files.0.insert(HOST_FILE.to_owned(), files::host(&host.name(), address, wildcard));
             if wildcard.is_some() && host.requested_address.is_some() {
-                warnings.push(format!(
+                setup.warnings.push(format!(
                     "this machine cannot reach {}, so the agent also listens on the host's other addresses. It accepts \
                      only the fleet's certificates. To undo that, change agent.listen in {CONFIG_DIR}/{HOST_FILE} and use a tunnel",
                     address.ip()
@@ -281,10 +277,10 @@ impl Planner {
             }
         }
         if host.is_new() || self.file.is_some() || self.args.hosts.contains(&host.ssh) {
-            self.add_services(host, &mut files, &mut warnings)?;
+            self.add_services(host, &mut files, &mut setup.warnings)?;
         }
         if let Some(file) = &self.file {
-            warnings.extend(file.configure(&host.name(), &mut files, self.stored())?);
+            setup.warnings.extend(file.configure(&host.name(), &mut files, self.stored())?);
         }
         self.args.unset.iter().for_each(|key| settings::unset(&mut files, key));
         if let Some((name, _)) = files.0.iter().find(|(_, text)| is_withheld(text)) {
@@ -299,7 +295,7 @@ impl Planner {
         if text.as_deref().map_or(host.is_new(), files::is_unedited) {
             text = Some(files::inventory(inventory, self.bootstrap_expect(host, inventory.len())));
         }
-        Ok((Draft { host, address, inventory: text, copied_from, warnings }, files))
+        Ok((Draft { host, address, inventory: text, setup }, files))
     }
 
     fn plan_host(
@@ -309,19 +305,15 @@ impl Planner {
         inventory: &Inventory,
     ) -> Result<Edit, Failure> {
         let after = draft.files(record);
-        let Draft { host, address, copied_from, warnings, .. } = draft;
+        let Draft { host, address, mut setup, .. } = draft;
         let before = &host.facts.files;
         let settings = checks::settings(host, &after, address, inventory.len())?;
         if self.file.is_some() {
             self.check_free_ports(host, &after)?;
         }
-        let accounts = checks::missing_accounts(host, &settings)?;
-        let warnings = [
-            warnings,
-            self.ignored_options(host, &after),
-            checks::warnings(host, &settings, inventory),
-        ]
-        .concat();
+        setup.accounts = checks::missing_accounts(host, &settings)?;
+        setup.warnings.extend(self.ignored_options(host, &after));
+        setup.warnings.extend(checks::warnings(host, &settings, inventory));
 
         // Until the cluster has formed, a reload cannot remove a host from the agent's list, so
         // restart the agent instead.
@@ -329,17 +321,9 @@ impl Planner {
         let accepts_images = matches!(settings.store, config::Store::Directory { .. })
             && !settings.services.is_empty();
         let lacks_runc = !host.facts.has_runc && !self.findings.without_runc.contains(&host.name());
-        let installs_runc = self.args.https.install && accepts_images && lacks_runc;
-        let borrows_account = checks::added_services(host, &settings)
+        setup.installs_runc = self.args.https.install && accepts_images && lacks_runc;
+        setup.borrows_account = checks::added_services(host, &settings)
             .any(|(_, it)| checks::borrowed_account(host, it).is_some());
-        let setup = HostSetup {
-            accounts,
-            installs_runc,
-            borrows_account,
-            copied_from,
-            warnings,
-            ..HostSetup::default()
-        };
         Ok(Edit { host: host.clone(), after, settings, needs_restart, is_written: false, setup })
     }
 

@@ -26,6 +26,7 @@ use crate::{
     options::{Destination, SshArgs},
     resolve,
     ssh::{Ssh, Transport},
+    with_hint,
 };
 
 /// How long a command without `--timeout` waits for the cluster.
@@ -140,7 +141,7 @@ impl Session {
     }
 
     /// The user, with the reason of one step.
-    pub(crate) fn by(&self, reason: &str) -> Operator {
+    pub fn by(&self, reason: &str) -> Operator {
         Operator::new(self.operator.name.as_str(), reason)
     }
 
@@ -232,20 +233,14 @@ impl Session {
 
     /// Inspects a host of earlier runs. An error says how to go on if it is gone.
     pub fn inspect_known(&self, host: &RecordedHost) -> Result<Host, Failure> {
-        self.inspect(&host.ssh, None).map_err(|failure| {
-            let hints: Vec<_> =
-                failure.next.into_iter().chain([lost_host_hint(&host.name)]).collect();
-            Failure { next: Some(hints.join("; ")), ..failure }
-        })
+        self.inspect(&host.ssh, None).map_err(|it| with_hint(it, &lost_host_hint(&host.name)))
     }
 
     /// Fails if the cluster has a host that `setup.json` does not list, because a command would
     /// silently skip that host.
     pub fn check_all_recorded(&self) -> Result<(), Failure> {
-        let is_recorded =
-            |name: &HostId| self.local.record.hosts.iter().any(|host| host.name == *name);
-        let Some((name, _)) = self.members.iter().flatten().find(|(name, _)| !is_recorded(name))
-        else {
+        let mut names = self.members.iter().flatten().map(|(name, _)| name);
+        let Some(name) = names.find(|it| self.local.record.host(it).is_none()) else {
             return Ok(());
         };
         let text = format!(

@@ -4,12 +4,10 @@ mod renew;
 mod replace;
 
 use std::{
-    fmt::Display,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
-use api::Exit;
 use ports::fault::Chain;
 use provision::{
     certificates::{stored, stored_key},
@@ -50,8 +48,7 @@ pub(super) async fn run(context: &mut Context, args: args::Ca) -> Result<u8, Fai
         args::Ca::Renew(args) => return renew::run(context, &args).await,
         args::Ca::Replace(args) => return replace::run(context, &args).await,
     };
-    context.printer.done(&done);
-    Ok(Exit::Done.code())
+    context.finish(&done)
 }
 
 /// The folder of the CA, and the one for the certificates.
@@ -148,6 +145,6 @@ fn issue(
     }))
 }
 
-fn to_failure(error: &AuthorityError, next: &(impl Display + ?Sized)) -> Failure {
-    Failure::usage(Chain(error).to_string(), &next.to_string())
+fn to_failure(error: &AuthorityError, next: &str) -> Failure {
+    Failure::usage(Chain(error).to_string(), next)
 }

@@ -9,6 +9,7 @@ use model::orphan_notice;
 
 use crate::{
     Report, Request, Session, collect_all,
+    failures::with_note,
     inspect::facts::Host,
     plan::{Edit, summary},
     record::files::{CONFIG_DIR, ConfigFiles},
@@ -74,8 +75,7 @@ pub(crate) fn apply_or_restore(
             Ok(_) => format!("{} has its old {subject} again", host.name()),
             Err(error) => Failure::from(error).text,
         };
-        let failure = Failure::from(error);
-        Failure { text: format!("{}\n  {outcome}", failure.text), ..failure }
+        with_note(error, &outcome)
     })
 }
 

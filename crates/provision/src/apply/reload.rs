@@ -17,26 +17,20 @@ use crate::{
     ssh::request::Action,
 };
 
-/// A warning if reloading Caddy on this host could do more harm than closing connections. Before
-/// 2.9, Caddy sends an unmasked, and therefore invalid, WebSocket close frame to the backend.
-fn reload_warning(host: &Host) -> Option<String> {
+/// Warns, at most once per command, if reloading Caddy on this host could do more harm than closing
+/// connections. Before 2.9, Caddy sends an unmasked, and therefore invalid, WebSocket close frame
+/// to the backend. Returns whether that may affect a connection that is open now.
+pub fn warn(session: &Session, host: &Host) -> bool {
     let caddy = &host.facts.caddy;
     let has_sites = caddy.sites().next().is_some() || !caddy.is_ours();
-    (caddy.is_running && has_sites && !caddy.is_recent()).then(|| {
-        format!(
-            "{}: when this Caddy reloads, it sends an invalid frame to the application behind each open WebSocket, on \
-             all sites. That can crash one that does not handle socket errors. Caddy 2.9 or later avoids it",
-            host.name()
-        )
-    })
-}
-
-/// Prints the host's reload warning, if any, at most once per command. Returns whether the problem
-/// may affect a connection that is open now.
-pub fn warn(session: &Session, host: &Host) -> bool {
-    let Some(text) = reload_warning(host) else { return false };
-    session.warn_once(&text);
-    let caddy = &host.facts.caddy;
+    if !caddy.is_running || !has_sites || caddy.is_recent() {
+        return false;
+    }
+    session.warn_once(&format!(
+        "{}: when this Caddy reloads, it sends an invalid frame to the application behind each open WebSocket, on \
+         all sites. That can crash one that does not handle socket errors. Caddy 2.9 or later avoids it",
+        host.name()
+    ));
     caddy.sites().flat_map(|site| site.ports).any(|port| caddy.peer_ports.contains(&port))
 }
 
@@ -91,6 +85,7 @@ pub(crate) fn load(
     starts: bool,
 ) -> Result<Adapted, Failure> {
     let caddy = &host.facts.caddy;
+    let after = Caddy { files: files.clone(), ..Caddy::default() };
     warn(session, host);
     let import = |is_wanted| if is_wanted { Request::ImportSites } else { Request::RemoveImport };
     // If Caddy rejects the new files, it keeps running with its old configuration, but its next
@@ -100,13 +95,12 @@ pub(crate) fn load(
     let attempt = |change: &[Request<'_>], last: Option<Request<'static>>| {
         let undo: Vec<_> = restore.iter().cloned().chain(last).collect();
         apply_or_restore(session, host, "Caddy configuration", change, &undo).map_err(|failure| {
-            Failure { next: failure.next.or_else(|| Some(advice(host, files))), ..failure }
+            Failure { next: failure.next.or_else(|| Some(advice(host, &after))), ..failure }
         })
     };
 
     let mut write = vec![Request::Schedule(Action::ReloadCaddy)];
     write.extend(replace_files(&caddy.files, files));
-    let after = Caddy { files: files.clone(), ..Caddy::default() };
     let has_sites = after.sites().next().is_some();
     write.push(import(has_sites || (caddy.imports_sites() && !files.is_empty())));
     // Skip the check when removing the last site from a stopped Caddy: an error in the user's own
@@ -152,8 +146,7 @@ fn replace_files<'a>(
     requests
 }
 
-fn advice(host: &Host, files: &BTreeMap<String, String>) -> String {
-    let after = Caddy { files: files.clone(), ..Caddy::default() };
+fn advice(host: &Host, after: &Caddy) -> String {
     let caddyfile = format!("correct {CADDYFILE} on {}", host.name());
     if after.sites().any(|site| site.features.has_directives) {
         format!(

@@ -23,7 +23,8 @@ use crate::{
         certificates::{replace_key, trust},
         edits,
     },
-    collect_all, incomplete,
+    collect_all,
+    failures::{incomplete, with_note},
     inspect::facts::Host,
     join,
     local::{CERTIFICATE_DAYS, RecordedHost},
@@ -81,27 +82,17 @@ fn survey(session: &Session, ssh: &Destination) -> Result<SurveyedHost, Failure>
     Ok(SurveyedHost { host, view })
 }
 
-/// Succeeds only if no host of the cluster trusts another CA.
-pub async fn apply(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
-    install(session, plan).await?;
-    finish(session, plan).await
-}
-
-pub(crate) async fn install(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
+pub async fn install(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
     session.local.begin_ca_replacement(&plan.fleet)?;
     let hosts = plan.edits.iter().map(|edit| recorded_host(session, edit)).collect();
     session.local.record.formed = true;
     session.local.save_hosts(hosts, &session.extra_agents)?;
-    change_hosts(session, plan).await.map_err(|failure| {
-        incomplete(Failure {
-            text: format!("{}\n  the old CA may still be trusted", failure.text),
-            ..failure
-        })
-    })
+    let changed = change_hosts(session, plan).await;
+    changed.map_err(|failure| incomplete(with_note(failure, "the old CA may still be trusted")))
 }
 
-/// Fails while the cluster has a host that `install` has left out.
-pub(crate) async fn finish(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
+/// Succeeds only if no host of the cluster trusts another CA, as one that `install` has left out.
+pub async fn finish(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
     verify(session, plan).await.map_err(incomplete)?;
     session.local.record.pending_ca = None;
     session.local.save().map_err(incomplete)
@@ -109,7 +100,7 @@ pub(crate) async fn finish(session: &mut Session, plan: &Plan) -> Result<(), Fai
 
 fn recorded_host(session: &Session, Edit { host, settings, .. }: &Edit) -> RecordedHost {
     let name = host.name();
-    let known = session.local.record.hosts.iter().find(|it| it.name == name);
+    let known = session.local.record.host(&name);
     let agent = known.map_or_else(|| session.agent_address(host, settings), |it| it.agent.clone());
     RecordedHost { name, ssh: host.ssh.clone(), agent }
 }

@@ -115,9 +115,7 @@ impl Edit {
         let target =
             |it: &config::Service| (it.address, it.instances, it.beside, it.balancer.clone());
         let moves = |name: &ServiceName| {
-            [files, &self.after]
-                .iter()
-                .any(|it| it.0.contains_key(&config::https_file(name.as_str())))
+            (files.has_site(name) || self.after.has_site(name))
                 && before.get(name).map(target) != self.settings.services.get(name).map(target)
         };
         files.service_names().iter().any(moves)
@@ -134,9 +132,7 @@ pub(crate) fn is_admin(settings: &Settings, name: &str) -> bool {
 pub(crate) fn interruptions(edits: &[Edit]) -> BTreeSet<String> {
     let mut warnings = BTreeSet::new();
     for edit in edits {
-        let has_site =
-            |name: &ServiceName| edit.after.0.contains_key(&config::https_file(name.as_str()));
-        for name in edit.after.service_names().into_iter().filter(has_site) {
+        for name in edit.after.service_names().into_iter().filter(|it| edit.after.has_site(it)) {
             let ports = [&edit.host.facts.files, &edit.after]
                 .map(|it| it.service_number(&name, &["balancer", "port"]));
             if let [Some(old), Some(new)] = ports

@@ -201,7 +201,7 @@ impl Planner {
         } else {
             return true;
         };
-        draft.warnings.push(format!(
+        draft.setup.warnings.push(format!(
             "it is the only host of {name}, so requests fail during rollouts: {obstacle}"
         ));
         false

@@ -147,20 +147,22 @@ impl ConfigFiles {
 
     /// The files that a new host gets copies of.
     pub fn shared(&self) -> Self {
-        let mut shared = self.clone();
-        shared.0.retain(|name, _| !is_generated(name));
-        shared
+        self.filter(|name| !is_generated(name))
     }
 
     /// A set with only the file `name`. Empty if there is no such file.
     pub fn only(&self, name: &str) -> Self {
-        Self(
-            self.0
-                .get_key_value(name)
-                .map(|(name, text)| (name.clone(), text.clone()))
-                .into_iter()
-                .collect(),
-        )
+        self.filter(|other| other == name)
+    }
+
+    pub(crate) fn filter(&self, is_kept: impl Fn(&str) -> bool) -> Self {
+        let kept = self.0.iter().filter(|(name, _)| is_kept(name));
+        Self(kept.map(|(name, text)| (name.clone(), text.clone())).collect())
+    }
+
+    /// Whether the service is behind Caddy.
+    pub(crate) fn has_site(&self, service: &ServiceName) -> bool {
+        self.0.contains_key(&config::https_file(service.as_str()))
     }
 
     /// Every key that is set, by its dotted name, with its value as TOML.

@@ -116,8 +116,7 @@ async fn confirm(session: &Session, host: &Host, key: KeyId) -> Result<Option<St
             "{name}: its agent is not running, and loads the certificate when it starts"
         )));
     }
-    let recorded = session.local.record.hosts.iter().find(|it| it.name == name);
-    let address = recorded.map(|it| it.agent.clone()).unwrap_or_default();
+    let address = session.local.record.host(&name).map(|it| it.agent.clone()).unwrap_or_default();
     let timeout_message =
         ("the new certificate is not in use", "read `journalctl -t deployinatord` on that host");
     let confirmed = cluster::poll(session, timeout_message, LOAD_TIMEOUT, async |_| match timeout(

@@ -46,7 +46,8 @@ pub(super) async fn run(context: &mut Context, args: &ReplaceCa) -> Result<u8, F
     }
     .confirm(args.yes)?;
     let is_resumed = session.local.record.pending_ca.is_some();
-    replace_ca::apply(&mut session, &plan).await?;
+    replace_ca::install(&mut session, &plan).await?;
+    replace_ca::finish(&mut session, &plan).await?;
 
     let mut done = Done::plain("ca replace")
         .line(format!(

@@ -9,7 +9,7 @@ use api::{
     Exit, Operation,
     v1::{ClusterShowResponse, RemoveHostRequest, ServiceRequest},
 };
-use model::{HostId, ServiceName, fleet::Operator};
+use model::{HostId, ServiceName};
 use provision::{Request, Session, cluster, files::DEFAULT_STATE_DIR, incomplete, join, unchanged};
 use tls::Kind;
 
@@ -18,7 +18,7 @@ use super::{declared_services, drain, pending};
 use crate::{
     args::{Uninstall, WaitFor},
     commands::{
-        Context, check_quorum, operator_name,
+        Context, check_quorum,
         shared::{
             confirm, host_data, session,
             wait::{self, Goal},
@@ -28,6 +28,7 @@ use crate::{
     render::{Done, warn},
 };
 
+const REASON: &str = "uninstall";
 /// How long a change of the voters may take.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -108,10 +109,6 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
     context.finish(&done)
 }
 
-fn operator() -> Operator {
-    Operator::new(operator_name(None), "uninstall")
-}
-
 /// Stops all services gracefully. A service that fails to stop gets SIGTERM later, together with
 /// the agent.
 async fn stop_services(
@@ -122,7 +119,8 @@ async fn stop_services(
     let status = session.client.status(None).await?;
     for service in status.services.iter().filter_map(|it| it.service.parse::<ServiceName>().ok()) {
         session.progress(&format!("stopping {service}"));
-        let request = ServiceRequest { service: service.to_string(), by: Some(operator().into()) };
+        let by = Some(session.by(REASON).into());
+        let request = ServiceRequest { service: service.to_string(), by };
         if session.client.operate(Operation::Stop(request)).await.is_err() {
             continue;
         }
@@ -156,7 +154,7 @@ async fn leave_cluster(
             return Err(host.refusal("its agent is stopped, so it cannot drain", &next));
         }
         session.progress(&format!("{name}: draining"));
-        drain(context, &services, &operator(), name).await?;
+        drain(context, &services, &session.by(REASON), name).await?;
         let is_pending = |status: &_| pending(status, name, &services, Goal::Out);
         wait::until(context, name.as_str(), Some(args.timeout), is_pending).await?;
     }
@@ -174,7 +172,8 @@ async fn leave_cluster(
     let timeout_message = ("the host is not removed", "run the same command again to resume");
     let members = cluster::poll(session, timeout_message, VOTERS_TIMEOUT, async |client| {
         if cluster::members(client).await?.iter().any(|(member, _)| member == name) {
-            let request = RemoveHostRequest { host: name.to_string(), by: Some(operator().into()) };
+            let by = Some(session.by(REASON).into());
+            let request = RemoveHostRequest { host: name.to_string(), by };
             client
                 .operate(Operation::RemoveHost(request))
                 .await

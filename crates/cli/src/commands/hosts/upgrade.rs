@@ -72,18 +72,13 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
             Ok(line) => lines.push(line),
             Err(failure) => {
                 programs::discard(&session, &outdated.iter().collect::<Vec<_>>());
-                let rest = (!outdated.is_empty())
-                    .then(|| format!("not upgraded: {}", join(outdated.iter().map(Host::name))));
-                let text = [failure.text]
-                    .into_iter()
-                    .chain(lines)
-                    .chain(rest)
-                    .collect::<Vec<_>>()
-                    .join("\n  ");
-                let next = failure
-                    .next
-                    .or_else(|| Some("read `journalctl -t deployinatord` there".to_owned()));
-                return Err(incomplete(Failure { text, next, ..failure }));
+                lines.insert(0, failure.text);
+                if !outdated.is_empty() {
+                    lines.push(format!("not upgraded: {}", join(outdated.iter().map(Host::name))));
+                }
+                let next =
+                    failure.next.as_deref().unwrap_or("read `journalctl -t deployinatord` there");
+                return Err(incomplete(Failure::failed(lines.join("\n  "), next)));
             }
         }
     }

@@ -76,6 +76,8 @@ pub struct Plan {
     pub new_ca: Option<replace_ca::Plan>,
     pub(super) ca: Option<String>,
     pub(super) installs_caddy: bool,
+    /// The host for the sites that have lost all their front hosts.
+    pub(super) spare_front: Option<HostId>,
     /// The hosts that have stayed in the fleet.
     pub(super) survivors: Vec<Surveyed>,
     pub(super) returning: Vec<Surveyed>,

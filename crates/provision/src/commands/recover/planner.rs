@@ -153,7 +153,7 @@ impl Planner<'_> {
 
         // An unfinished replacement records only the hosts that it has reached.
         let was_skipped = replaces_ca
-            && self.survey.local.hosts.iter().all(|it| it.name != *name)
+            && self.survey.local.host(name).is_none()
             && host.facts.ca != self.survey.hosts[0].host.facts.ca;
         if (has_left || was_skipped) && !is_named {
             let advice = format!(
@@ -422,6 +422,8 @@ impl Planner<'_> {
                     return refuse(format!("{urls} has no front host left"), &next);
                 };
                 self.plan.steps.insert(Step::MoveSite { urls, front: front.clone() });
+                self.plan.spare_front = Some(front.clone());
+                self.plan.installs_caddy = true;
             }
         }
         Ok(())
@@ -432,9 +434,7 @@ impl Planner<'_> {
         let mut notes = BTreeSet::new();
         for files in self.plan.hosts().map(|it| &it.host.facts.files) {
             for name in files.service_names() {
-                if !files.0.contains_key(&config::https_file(name.as_str()))
-                    || self.survey.record.site(&name).is_some()
-                {
+                if !files.has_site(&name) || self.survey.record.site(&name).is_some() {
                     continue;
                 }
                 if !self.plan.hosts().any(|it| it.host.facts.caddy.site(&name).is_some()) {

@@ -35,7 +35,8 @@ pub async fn apply(
     session.is_confirmed.set(true);
     session.operator = operator.clone();
     session.timeout = args.timeout;
-    let mut setup = Setup {
+    let setup = Setup {
+        spare_front: plan.spare_front.clone(),
         hosts: plan.returning.iter().map(|it| it.host.ssh.clone()).collect(),
         agent_port: api::DEFAULT_PORT,
         open_ports: args.open_ports,
@@ -84,7 +85,7 @@ pub async fn apply(
     });
     session.local.record.pending_grants = grants.collect();
     for step in &plan.steps {
-        prepare_hosts(session, plan, step, &mut setup)?;
+        prepare_hosts(session, plan, step)?;
     }
     session.local.save()?;
     repair_cluster(session, plan, args).await?;
@@ -167,16 +168,13 @@ fn save_logins(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
     session.local.save_hosts(hosts, &session.extra_agents)
 }
 
-/// Runs a step that needs no cluster, or passes it on to the final `setup`.
-fn prepare_hosts(
-    session: &mut Session,
-    plan: &Plan,
-    step: &Step,
-    setup: &mut Setup,
-) -> Result<(), Failure> {
+/// Runs the step if it needs no cluster.
+fn prepare_hosts(session: &Session, plan: &Plan, step: &Step) -> Result<(), Failure> {
     let host =
         |name: &HostId| &plan.hosts().find(|it| it.name == *name).expect("a planned host").host;
     let state_dir = |name| host(name).facts.files.state_dir();
+    let run =
+        |name, action, requests: &[Request<'_>]| session.run(&host(name).ssh, action, requests);
     match step {
         Step::RenewOwn => {
             let local = &session.local;
@@ -186,33 +184,21 @@ fn prepare_hosts(
             }
         }
         Step::Detach(name) => {
-            session.run(&host(name).ssh, "stop the agent", &[Request::StopAgent])?;
+            run(name, "stop the agent", &[Request::StopAgent])?;
         }
         Step::Certify(name) => certify(session, host(name))?,
         Step::SetLogAside(name) => {
-            session.run(
-                &host(name).ssh,
-                "set its log aside",
-                &[Request::SetLogAside(state_dir(name))],
-            )?;
+            run(name, "set its log aside", &[Request::SetLogAside(state_dir(name))])?;
         }
         Step::Start(name) => {
             session.progress(&format!("{name}: checking its log, and starting the agent"));
             let requests = [Request::ResetDamagedLog(state_dir(name)), Request::Activate];
-            if session.run(&host(name).ssh, "start the agent", &requests)?.get("reset").is_some() {
+            if run(name, "start the agent", &requests)?.get("reset").is_some() {
                 session.warn(&format!("{name} had no usable log, and starts without one"));
             }
         }
         Step::StartCaddy(name) => {
-            session.run(
-                &host(name).ssh,
-                "start Caddy",
-                &[Request::ReloadCaddy { starts: true }],
-            )?;
-        }
-        Step::MoveSite { front, .. } => {
-            setup.spare_front = Some(front.clone());
-            setup.https.install = true;
+            run(name, "start Caddy", &[Request::ReloadCaddy { starts: true }])?;
         }
         _ => (),
     }

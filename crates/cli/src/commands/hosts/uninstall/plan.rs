@@ -3,13 +3,17 @@
 use std::collections::BTreeSet;
 
 use model::HostId;
-use provision::{Change, Host, Scope, Session, check_departure, collect_all, join, lost_host_hint};
+use provision::{
+    Change, Host, Scope, Session, check_departure, collect_all, join, lost_host_hint, with_hint,
+};
 
 use crate::{
     args::{Destination, Uninstall},
     failure::Failure,
     render::warn,
 };
+
+const LIST_HINT: &str = "the fleet's hosts are in `deployinator hosts list`";
 
 /// A machine to uninstall.
 pub(super) struct Target {
@@ -153,9 +157,10 @@ fn targets(session: &Session, args: &Uninstall) -> Result<(Vec<Target>, Vec<Host
                 warn(&failure.text);
                 unreached.push(name);
             }
-            (Err(failure), name) => {
-                results.push(Err(with_missing_host_hint(failure, name.as_ref())));
+            (Err(failure), Some(name)) => {
+                results.push(Err(with_hint(failure, &lost_host_hint(&name))));
             }
+            (Err(failure), None) => results.push(Err(with_hint(failure, LIST_HINT))),
         }
     }
     let mut targets = collect_all(results.into_iter())?;
@@ -189,17 +194,6 @@ fn target(
         name: recorded.unwrap_or_else(|| host.name()),
         host,
     })
-}
-
-fn with_missing_host_hint(failure: Failure, name: Option<&HostId>) -> Failure {
-    let remedy = match name {
-        Some(name) => lost_host_hint(name),
-        None => "the fleet's hosts are in `deployinator hosts list`".to_owned(),
-    };
-    Failure {
-        next: Some(failure.next.iter().cloned().chain([remedy]).collect::<Vec<_>>().join("; ")),
-        ..failure
-    }
 }
 
 fn runs_elsewhere(service: &str, others: &[Host]) -> bool {
