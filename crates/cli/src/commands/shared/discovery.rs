@@ -75,7 +75,7 @@ async fn instances(target: &Ec2Cluster) -> Result<(String, Vec<SocketAddr>), Fai
     // This error says how to sign in.
     let credentials = session.own_credentials().await;
     credentials
-        .map_err(|fault| Failure::new(Exit::Unavailable, Chain(&fault).to_string(), None))?;
+        .map_err(|fault| Failure::new(api::Exit::Unavailable, Chain(&fault).to_string(), None))?;
     let inventory = session.inventory(aws::Fleet {
         tags: [(TAG.to_owned(), vec![target.cluster.to_string()])].into(),
         address: if target.is_public { PublicIpv4 } else { PrivateIpv4 },
