@@ -276,6 +276,13 @@ pub(super) fn starting(
             service.host(host.as_str()).filter(|it| !it.stands_by).ok_or_else(|| failed(""))?;
         let Some(waiting) = Goal::In.pending(service, found) else { continue };
 
+        let keeps_failing = |hold: &&v1::Hold| {
+            hold.name == "retry_later" && hold.host() == found.host && hold.waits_for_person()
+        };
+        if let Some(hold) = service.holds.iter().find(keeps_failing) {
+            return Err(failed(&format!(": {}", hold.text)));
+        }
+
         let has_failed_push = match &service.active {
             Some(push) => push.is_rollback() || push.phase_kind() == v1::RolloutWord::Halted,
             None => !service.quarantine.is_empty(),

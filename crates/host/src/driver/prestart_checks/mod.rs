@@ -7,6 +7,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
+use config::Definition;
 use model::{
     Release,
     host::{Denied, FaultKind, ObservedFault, PrestartResult, ProbeError},
@@ -33,12 +34,16 @@ impl World {
     /// Why this standby host could not start the service's last completed release.
     pub async fn start_obstacle(&self) -> Option<String> {
         let assignment = self.context.assignments.borrow().clone();
-        let release =
-            assignment.summaries.get(self.definitions.service.as_ref()?)?.completed.last()?;
+        let service = self.definitions.service.as_ref()?;
+        let release = assignment.summaries.get(service)?.completed.last()?;
         if let Err(fault) = self.check_secrets(release) {
             return Some(Chain(&fault).to_string());
         }
-        let result = self.run_prestart_checks(vec![release.clone()], true).await;
+
+        // A standby has no front release, whose probe would show that it needs the port.
+        let probe = Definition::of(release, service, &BTreeSet::new()).ok().and_then(|it| it.probe);
+        let needs_port = self.needs_port() || probe.as_ref().is_some_and(uses_port);
+        let result = self.check_start(vec![release.clone()], true, needs_port).await;
         result.host.or(result.releases.into_iter().next().map(|(_, why)| why))
     }
 
@@ -47,6 +52,15 @@ impl World {
         &self,
         releases: Vec<Release>,
         is_first_start: bool,
+    ) -> PrestartResult {
+        self.check_start(releases, is_first_start, self.needs_port()).await
+    }
+
+    async fn check_start(
+        &self,
+        releases: Vec<Release>,
+        is_first_start: bool,
+        needs_port: bool,
     ) -> PrestartResult {
         let new_addresses = if is_first_start {
             self.context.addresses.clone()
@@ -77,7 +91,6 @@ impl World {
         let Ok(guard) = Arc::clone(&self.context.check_running).try_lock_owned() else {
             return PrestartResult::default();
         };
-        let needs_port = self.needs_port();
         let assigned = self.context.assignments.borrow().clone();
         let world = self.clone();
         let check = move || {
@@ -155,8 +168,9 @@ impl World {
     fn needs_port(&self) -> bool {
         let probe =
             self.prober.clone().map(|(_, spec)| spec).or_else(|| self.definitions.front()?.1.probe);
-        let uses_port = |spec| !matches!(spec, ProbeSpec::Command { .. });
-        self.balancer.is_some() || self.programs.holds_socket || probe.is_some_and(uses_port)
+        self.balancer.is_some()
+            || self.programs.holds_socket
+            || probe.as_ref().is_some_and(uses_port)
     }
 
     /// The addresses that the running processes were not started for, because the port changed or
@@ -232,6 +246,10 @@ fn ports_of(observation: &Observation) -> Option<BTreeSet<u16>> {
         Process::Stopped | Process::Exited { .. } => None,
     };
     observation.processes().iter().map(port_of).collect()
+}
+
+fn uses_port(probe: &ProbeSpec) -> bool {
+    !matches!(probe, ProbeSpec::Command { .. })
 }
 
 /// The listeners at these addresses that cannot belong to the service.
