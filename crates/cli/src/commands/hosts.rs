@@ -112,6 +112,9 @@ async fn drain_or_admit(
             done =
                 done.line(format!("{name} is stopped; to start it: `deployinator start {name}`"));
         }
+        if goal == Goal::In && service.host(host.as_str()).is_some_and(|it| it.stands_by) {
+            done = done.line(format!("{host} stands by, so {name} starts only with its data"));
+        }
     }
     context.printer.done(&Done { host: Some(host.clone()), ..done });
     if wait.wait {
@@ -192,6 +195,11 @@ pub(super) fn pending(
         if goal == Goal::In && service.stopped.is_some() {
             let text = format!("wait for {host}: it is admitted, but {name} is stopped");
             return Err(Failure::failed(text, &format!("start it: `deployinator start {name}`")));
+        }
+        if goal == Goal::In && service.hosts.iter().all(|it| it.stands_by) {
+            let text =
+                format!("wait for {host}: it is admitted, but no host has the data of {name}");
+            return Err(Failure::failed(text, &format!("see why: `deployinator status {name}`")));
         }
         pending.extend(goal.pending(service, host_status));
     }

@@ -55,6 +55,7 @@ async fn standby_host_starts_nothing_and_is_not_missed() -> Result<()> {
     ] {
         run_ok(&fixture, &[1], command).await?;
     }
+    expect_exit(&fixture, &[], 0, "hosts admit h2 --service web", (0, "h2 stands by")).await?;
     let (code, output) = run_cli(&fixture, &[0], "run --service web --host h2 -- true").await?;
     assert!(code != 0 && output.contains("h2 stands by"), "{output}");
     assert!(fixture.fleet.agents[0].state.join("data/web/storage/note").exists());

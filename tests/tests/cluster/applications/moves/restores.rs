@@ -98,6 +98,7 @@ async fn push_and_restore_work_in_either_order() -> Result<()> {
         })
         .await?;
 
+        run("hosts admit h1 --service web --wait", 1).await?;
         for (command, code) in steps {
             run(command, *code).await?;
         }
