@@ -1,7 +1,7 @@
 //! `cluster backup` and `cluster recover`.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, IsTerminal as _, Read as _, Write as _},
     path::Path,
     time::{Duration, Instant},
@@ -44,13 +44,15 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
     let exit = stale_exit_code(metadata.stale);
     match to {
         Some(path) => {
-            write(&path, &file).map_err(|error| {
-                Failure::new(
-                    Exit::Usage,
-                    format!("write the backup {}: {error}", path.display()),
-                    None,
-                )
-            })?;
+            keep_other_cluster(&path, &file).and_then(|()| write(&path, &file)).map_err(
+                |error| {
+                    Failure::new(
+                        Exit::Usage,
+                        format!("write the backup {}: {error}", path.display()),
+                        None,
+                    )
+                },
+            )?;
             context.printer.backup(&BackupResult { metadata, path });
         }
         None => {
@@ -67,6 +69,31 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
         }
     }
     Ok(exit)
+}
+
+/// After a total loss, a scheduled backup of the new, empty cluster would replace the one that the
+/// recovery needs.
+fn keep_other_cluster(path: &Path, new: &[u8]) -> io::Result<()> {
+    let old = if path.is_file() { fs::read(path)? } else { Vec::new() };
+    let Some(cluster) = cluster_of(&old) else { return Ok(()) };
+    if cluster_of(new).as_ref() == Some(&cluster) {
+        return Ok(());
+    }
+
+    let kept = path.with_added_extension(cluster.replace('/', "-"));
+    write(&kept, &old)?;
+    render::warn(&format!(
+        "{} had a backup of another cluster, which is kept as {}",
+        path.display(),
+        kept.display()
+    ));
+    Ok(())
+}
+
+fn cluster_of(backup: &[u8]) -> Option<String> {
+    let header = backup.split(|byte| *byte == b'\n').next()?;
+    let header: serde_json::Value = serde_json::from_slice(header).ok()?;
+    Some(header["cluster"].as_str()?.to_owned())
 }
 
 /// Writes the file atomically. Only the owner may read it, because it lists every host.
@@ -161,8 +188,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn backup_of_another_cluster_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("fleet.backup");
+        let backup = |cluster, state| format!("{{\"cluster\":\"{cluster}\"}}\n{state}");
+        for file in [backup("c1", "old"), backup("c1", "last"), backup("c2", "empty")] {
+            keep_other_cluster(&path, file.as_bytes()).unwrap();
+            write(&path, file.as_bytes()).unwrap();
+        }
+        let kept = fs::read_to_string(dir.path().join("fleet.backup.c1")).unwrap();
+        assert_eq!(kept, backup("c1", "last"));
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
+
+    #[test]
     fn backup_replaces_file_with_private_mode() {
-        use std::{fs, os::unix::fs::PermissionsExt as _};
+        use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("fleet.backup");
         write(&path, b"one").unwrap();
