@@ -3,6 +3,7 @@
 //! The leader accepts the request only if no rollout has started or ended since the plan was made.
 
 mod aborted;
+mod builds;
 mod legacy;
 mod scope;
 
@@ -11,8 +12,8 @@ use std::collections::BTreeSet;
 use api::{
     Exit,
     v1::{
-        HistoryResponse, Quarantine, RevertAction, RevertPlan, RevertRequest, RevertResponse,
-        StatusResponse,
+        HistoryResponse, Quarantine, Release, RevertAction, RevertPlan, RevertRequest,
+        RevertResponse, StatusResponse,
     },
 };
 use model::{self, RolloutId, ServiceName, fleet::since};
@@ -75,6 +76,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     if urgent {
         fleet_level::check_at_least(since::FAST_ROLLOUTS, &snapshot.status, "--urgent")?;
     }
+    let commit = from.clone().filter(|_| to.is_none());
     let mut request = RevertRequest {
         service: services[0].to_string(),
         also: services[1..].iter().map(ToString::to_string).collect(),
@@ -110,13 +112,19 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
             check_quorum(&snapshot.status, &format!("roll back {}", services[0]))?;
         }
         let mut plans = plans?;
+        if let Some(commit) = commit.as_ref().filter(|_| request.to.is_none()) {
+            request.to = builds::earlier_commit(&snapshot, &plans[0], commit)?;
+            if request.to.is_some() {
+                continue;
+            }
+        }
         snapshot.add_job_changes(&mut plans);
         if dry_run || plans.iter().all(|plan| plan.action() == RevertAction::Nothing && !quarantine)
         {
             context.printer.rollback_plans(&plans, dry_run);
             return snapshot.check_unchanged(&plans, if_down);
         }
-        confirm_surprises(&mut plans, with_staged_secrets)?;
+        confirm_surprises(&snapshot.status, &mut plans, with_staged_secrets)?;
         request.basis = precondition(&snapshot.status, &services[0]);
         let result = match snapshot.is_legacy() {
             true => legacy::send(context, &snapshot, &request, &plans).await,
@@ -153,13 +161,20 @@ fn suggest_to(mut failure: Failure, argument: Option<ServiceName>) -> Failure {
 }
 
 /// Asks on a terminal if the rollback may not do what the user expects.
-fn confirm_surprises(plans: &mut [RevertPlan], with_staged_secrets: bool) -> Result<(), Failure> {
+fn confirm_surprises(
+    status: &StatusResponse,
+    plans: &mut [RevertPlan],
+    with_staged_secrets: bool,
+) -> Result<(), Failure> {
     let question = if plans.iter().any(api::sentences::also_rolls_back) {
         "roll back the running release"
     } else if plans.iter().any(|plan| plan.follows_undo) {
         "go back a second release"
     } else if !with_staged_secrets && plans.iter().any(|plan| !plan.kept_secrets.is_empty()) {
         "roll back with the current secrets"
+    } else if confirm::may_ask() && plans.iter().any(|plan| risks_data(status, plan)) {
+        // A strict script is not refused for this, because it may be ending an outage.
+        "roll back to other persistent folders"
     } else {
         return Ok(());
     };
@@ -174,6 +189,17 @@ fn confirm_surprises(plans: &mut [RevertPlan], with_staged_secrets: bool) -> Res
         .filter(|warning| seen.insert(warning.clone()))
         .for_each(|warning| render::warn(&warning));
     confirm::prompt(question)
+}
+
+/// Whether the fleet warns of a target that treats the service's folders differently.
+fn risks_data(status: &StatusResponse, plan: &RevertPlan) -> bool {
+    let data_keys = |release: Option<&Release>| {
+        let release = model::Release::try_from(release?.clone()).ok()?;
+        let service = release.service(&plan.service.parse().ok()?)?;
+        Some((service.persistent()?.clone(), service.keys.get("data").cloned()))
+    };
+    let current = data_keys(status.service(&plan.service).and_then(|it| it.completed.as_ref()));
+    current.is_some() && current != data_keys(plan.to.as_ref()) && !plan.warnings.is_empty()
 }
 
 fn warn_of_old_name(status: &StatusResponse, plans: &[RevertPlan]) {

@@ -101,3 +101,46 @@ async fn rollback_from_an_inactive_release_is_a_no_op() -> Result<()> {
     }
     fixture.wait_until_all_serve(&ids[1]).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn rollback_from_a_commit_leaves_all_of_its_builds() -> Result<()> {
+    let (mut fixture, ids) = after_three_releases().await?;
+    let rebuilt = fixture.release(&Recipe::good("release-3-again"))?;
+    run_ok(&fixture, &[0], &format!("push {rebuilt} --git-rev 3333abcdef --wait")).await?;
+    for expected in ["another build of 3333abcdef", "nothing to do"] {
+        expect_exit(&fixture, &[], 0, "rollback --from 3333abcdef --wait", (0, expected)).await?;
+        fixture.wait_until_all_serve(&ids[1]).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs git"]
+async fn push_of_an_older_commit_is_not_silent() -> Result<()> {
+    const WARNING: &str = "is older than";
+    let (fixture, _) = TestFleet::serving(1).await?;
+    let root = fixture.release(&Recipe::good("project"))?;
+    let git = |arguments: &str| -> Result<()> {
+        let mut git = std::process::Command::new("git");
+        git.args(["-c", "user.name=a", "-c", "user.email=a@example.com"]);
+        let output = git.args(arguments.split(' ')).current_dir(&root).output()?;
+        anyhow::ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    };
+    let push = format!("push {root} --exclude .git --wait");
+
+    git("init")?;
+    for version in ["1", "2"] {
+        fs::write(format!("{root}/version"), version)?;
+        git("add .")?;
+        git("commit --no-gpg-sign -m change")?;
+        assert!(!run_ok(&fixture, &[0], &push).await?.contains(WARNING));
+    }
+    assert!(!run_ok(&fixture, &[0], &push).await?.contains(WARNING));
+
+    git("checkout HEAD~")?;
+    let strict = [("DEPLOYINATOR_STRICT".to_owned(), "1".to_owned())];
+    expect_exit(&fixture, &strict, 0, &push, (5, WARNING)).await?;
+    expect_exit(&fixture, &[], 0, &push, (0, WARNING)).await.map(drop)
+}

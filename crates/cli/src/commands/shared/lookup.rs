@@ -214,7 +214,7 @@ pub(crate) fn is_hash(text: &str) -> bool {
 }
 
 /// Only hashes can be abbreviated: the tag `v1.2.1` is not `v1.2.10`.
-pub(super) fn is_same_revision(recorded: &str, query: &str) -> bool {
+pub(crate) fn is_same_revision(recorded: &str, query: &str) -> bool {
     let share_prefix =
         || recorded.bytes().zip(query.bytes()).all(|(one, other)| one.eq_ignore_ascii_case(&other));
     (!query.is_empty() && recorded == query)
