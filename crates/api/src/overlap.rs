@@ -37,6 +37,24 @@ impl ServiceStatus {
         })
     }
 
+    /// Warns if `next` brings the first persistent folders to several hosts, without a `data` key.
+    #[must_use]
+    pub fn spread_warning(&self, next: &Release, level: u32) -> Option<String> {
+        let service: ServiceName = self.service.parse().ok()?;
+        let folders = next.service(&service)?.undeclared_data()?;
+        if level < since::DATA_HOSTS
+            || self.hosts.len() < 2
+            || self.data_host.is_some()
+            || self.has_folders()
+        {
+            return None;
+        }
+        Some(format!(
+            "each host of {service} gets its own copy of the persistent folders {folders}, so writes are split between them. \
+             In deployinator.toml, set data = \"one-host\" or \"exclusive\" to keep them on one host, or \"per-host\" if that is intended"
+        ))
+    }
+
     /// Warns if a push of `next` would start the service on hosts that stand by.
     #[must_use]
     pub fn standby_warning(&self, next: &Release) -> Option<String> {

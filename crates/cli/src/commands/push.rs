@@ -4,6 +4,7 @@ mod admission;
 mod checkout;
 mod promotion;
 mod provenance;
+mod risks;
 mod services;
 mod upload;
 
@@ -210,7 +211,9 @@ async fn deliver_and_push(
     }
     let changes = policy_changes(current, push.policy.as_ref());
     let mut confirmed = admission::confirm_naming(&context.client, services, &push).await?;
-    confirmed.extend(confirm_data_risks(context, current, &push).await?);
+    confirmed.extend(risks::confirm_data(context, current, &push, Path::new(&source)).await?);
+    risks::confirm_first_system(context, &services[0], &push).await?;
+    risks::confirm_older_commit(context, services, &git_rev, Path::new(&source)).await?;
     let mut pushed =
         context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
     pushed.warnings.retain(|warning| !confirmed.contains(warning));
@@ -245,39 +248,6 @@ async fn deliver_and_push(
         }
     }
     Ok(code)
-}
-
-/// On a terminal, asks for confirmation if the new release drops a persistent folder, or
-/// shares one with the old process.
-/// Returns the warnings that were shown.
-async fn confirm_data_risks(
-    context: &Context,
-    current: &[ServiceStatus],
-    push: &PushRequest,
-) -> Result<Vec<String>, Failure> {
-    if !confirm::must_confirm() || !has_persistent_folders(current) {
-        return Ok(Vec::new());
-    }
-    let warnings = context.client.preview_push(push.clone()).await?.data_warnings;
-    if !warnings.is_empty() {
-        warnings.iter().for_each(|warning| render::warn(warning));
-        // Prompt on another thread, so that Ctrl-C at the prompt still removes the scratch files.
-        scratch::blocking(|| confirm::prompt("push")).await?;
-    }
-    Ok(warnings)
-}
-
-fn has_persistent_folders(services: &[ServiceStatus]) -> bool {
-    let releases = services.iter().flat_map(|service| {
-        service
-            .hosts
-            .iter()
-            .flat_map(|host| &host.current)
-            .chain(&service.completed)
-            .chain(service.active.iter().flat_map(|it| &it.target))
-    });
-    let defined = releases.flat_map(|release| &release.definition).flat_map(|it| &it.services);
-    defined.flat_map(|service| &service.settings).any(|setting| setting.key == "persistent")
 }
 
 /// Resolves the source argument, and warns about likely mistakes.

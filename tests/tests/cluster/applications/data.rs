@@ -142,6 +142,29 @@ async fn channel_that_drops_data_notifies() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn first_folder_on_several_hosts_is_not_silent() -> Result<()> {
+    let fixture = start(TestFleet::headless(2, "")?, "").await?;
+    wait_for_output(&fixture, "status web --details", "h2").await?;
+    let push = push_command(&fixture, &["web"], "storage")?;
+    assert_eq!(run_and_decline(&fixture, &push, false).await?, Some(5));
+    expect_exit(&fixture, &[], 0, &push, (0, "writes are split")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn rollback_to_another_folder_asks_first() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    for folder in ["old", "new"] {
+        run_ok(&fixture, &[0], &push_command(&fixture, &["web"], folder)?).await?;
+    }
+    run_ok(&fixture, &[0], "run --service web -- cp /etc/passwd new/file").await?;
+    assert_eq!(run_and_decline(&fixture, "rollback web --wait", false).await?, Some(5));
+    assert_eq!(run_and_decline(&fixture, "rollback web --wait", true).await?, Some(0));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn overlap_without_the_data_key_is_not_silent() -> Result<()> {
     const WARNING: &str = "can lose writes";
     let mut fixture =

@@ -98,6 +98,7 @@ async fn system_and_service_commands_stay_separate() -> Result<()> {
         (&format!("{push} --dry-run"), (0, "no previous bin/apply on h1")),
         (&format!("{push} --witness"), (5, "from the host itself")),
         (&format!("{push} --wait"), (3, "h1 refuses this system")),
+        (&format!("{push} --wait"), (3, "warning: no previous bin/apply on h1")),
         ("system status", (0, "halted")),
         ("events --output json", (0, "wrong_system")),
         ("history", (0, "no rollouts yet")),

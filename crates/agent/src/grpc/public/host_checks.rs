@@ -149,9 +149,10 @@ impl Dispatcher {
         let is_deployed = status.completed.as_ref().is_some_and(|it| it.id == release.id.as_str());
         let overlap = status.overlap_warning(release, request.beside, fleet.fleet_level);
         let standby = status.standby_warning(release).filter(|_| !is_deployed);
+        let spread = status.spread_warning(release, fleet.fleet_level);
         let mut data = dropped_folders::warnings_for(link, service, status, release).await;
         data.extend(overlap.filter(|_| !is_deployed && !push.options.downtime));
-        data.extend(standby);
+        data.extend(standby.into_iter().chain(spread));
         Ok((Warnings { data, job_changes, settings }, answers))
     }
 }

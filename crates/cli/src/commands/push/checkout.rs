@@ -17,6 +17,7 @@ use tokio::{process::Command, time::timeout};
 
 use crate::commands::shared::{
     folder::Folder,
+    lookup::is_hash,
     scratch::blocking,
     source::{Source, SourceKind},
 };
@@ -71,6 +72,13 @@ pub(super) async fn lacks_commit(folder: &Path, revision: &str) -> bool {
     let commit = format!("{revision}^{{commit}}");
     git(folder, &["rev-parse", "--git-dir"]).await.is_some()
         && git(folder, &["cat-file", "-e", "--", &commit]).await.is_none()
+}
+
+/// `false` unless both are hashes of commits in the checkout.
+pub(super) async fn is_ancestor(folder: &Path, old: &str, new: &str) -> bool {
+    is_hash(old)
+        && is_hash(new)
+        && git(folder, &["merge-base", "--is-ancestor", old, new]).await.is_some()
 }
 
 pub(super) async fn subject(folder: &Path, hash: &str) -> Option<String> {

@@ -1,0 +1,125 @@
+//! Warns of a push that can lose data or take a site down, and asks before it begins.
+
+use std::path::Path;
+
+use api::{
+    application::short_commit,
+    v1::{PushRequest, ServiceStatus},
+};
+use model::ServiceName;
+use provision::join;
+
+use super::checkout;
+use crate::{
+    commands::{
+        Context,
+        shared::{application, confirm, gates::in_progress, scratch},
+        unless_refused,
+    },
+    failure::Failure,
+    render,
+};
+
+/// Asks if the release drops a persistent folder, or uses it from two processes or hosts. Returns
+/// the warnings that were shown. In a script, the push itself reports them.
+pub(super) async fn confirm_data(
+    context: &Context,
+    current: &[ServiceStatus],
+    push: &PushRequest,
+    source: &Path,
+) -> Result<Vec<String>, Failure> {
+    if !confirm::must_confirm() {
+        return Ok(Vec::new());
+    }
+    let may_spread = current.iter().any(|it| it.hosts.len() > 1)
+        && [source, Path::new(".")].into_iter().any(has_undeclared_data);
+    if !may_spread && !has_persistent_folders(current) {
+        return Ok(Vec::new());
+    }
+
+    let warnings = context.client.preview_push(push.clone()).await?.data_warnings;
+    warn_and_ask(&warnings).await?;
+    Ok(warnings)
+}
+
+fn has_undeclared_data(folder: &Path) -> bool {
+    let definition = application::definition_in(folder).ok().flatten().unwrap_or_default();
+    definition.services.iter().any(|it| it.undeclared_data().is_some())
+}
+
+fn has_persistent_folders(services: &[ServiceStatus]) -> bool {
+    let releases = services.iter().flat_map(|service| {
+        service
+            .hosts
+            .iter()
+            .flat_map(|host| &host.current)
+            .chain(&service.completed)
+            .chain(service.active.iter().flat_map(|it| &it.target))
+    });
+    let defined = releases.flat_map(|release| &release.definition).flat_map(|it| &it.services);
+    defined.flat_map(|service| &service.settings).any(|setting| setting.key == "persistent")
+}
+
+/// Asks before a host's first `bin/apply`, which has no predecessor to undo it.
+pub(super) async fn confirm_first_system(
+    context: &Context,
+    service: &ServiceName,
+    push: &PushRequest,
+) -> Result<(), Failure> {
+    if !service.is_system() {
+        return Ok(());
+    }
+    let status = context.service_statuses(std::slice::from_ref(service)).await?;
+    if status.iter().flat_map(|it| &it.hosts).all(|it| it.current.is_some()) {
+        return Ok(());
+    }
+
+    // The push itself reports a refusal, with better advice.
+    let hosts = unless_refused(context.client.preview_push(push.clone()).await)?.no_previous_apply;
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    let hosts = join(hosts);
+    warn_and_ask(&[format!("no previous bin/apply on {hosts}: a failure there is not undone")])
+        .await
+}
+
+/// Asks before a commit replaces its descendant. A shallow or outdated checkout cannot tell.
+pub(super) async fn confirm_older_commit(
+    context: &Context,
+    services: &[ServiceName],
+    commit: &str,
+    source: &Path,
+) -> Result<(), Failure> {
+    let folder = if source.is_dir() { source } else { Path::new(".") };
+    // Every commit that the checkout has is its own ancestor.
+    if !checkout::is_ancestor(folder, commit, commit).await {
+        return Ok(());
+    }
+
+    for service in context.service_statuses(services).await? {
+        let pushes = in_progress(Some(&service)).filter(|it| !it.is_rollback());
+        let pushed = pushes.flat_map(|it| &it.provenance).map(|it| it.git_rev.as_str());
+        for newer in pushed.chain([service.git_rev()]) {
+            if checkout::is_ancestor(folder, commit, newer).await
+                && !checkout::is_ancestor(folder, newer, commit).await
+            {
+                let [old, new] = [commit, newer].map(|it| short_commit(it).unwrap_or_default());
+                let name = &service.service;
+                let warning =
+                    format!("{old} is older than {new}, which {name} has, so this undoes commits");
+                return warn_and_ask(&[warning]).await;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn warn_and_ask(warnings: &[String]) -> Result<(), Failure> {
+    warnings.iter().for_each(|warning| render::warn(warning));
+    if warnings.is_empty() || !confirm::must_confirm() {
+        return Ok(());
+    }
+    // Prompt on another thread, so that Ctrl-C at the prompt still removes the scratch files.
+    scratch::blocking(|| confirm::prompt("push")).await
+}
