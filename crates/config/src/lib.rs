@@ -50,7 +50,10 @@ pub use files::{FILE_LIMIT_BYTES, Files, https_file, keys, load};
 pub use instance::{Instance, Loaded, Partial};
 pub use log_filter::unknown_levels;
 pub use monitoring::{Metrics, Notify, NotifyEvent, NotifyFormat};
-pub use people::{Oidc, People, Person, providers::token_notices};
+pub use people::{
+    Oidc, People, Person,
+    providers::{token_notices, token_warnings},
+};
 pub use policy::{
     policy,
     windows::{open_hours, window_warnings},

@@ -10,7 +10,7 @@ use crate::adapters::headers_for;
 /// `is_root`: the agent runs as root.
 pub(super) fn warnings(settings: &Settings, is_root: bool) -> Vec<String> {
     let Settings { transport, access, .. } = settings;
-    let mut messages = Vec::new();
+    let mut messages = config::token_warnings(&settings.people);
     if is_root
         && transport.tls.is_none()
         && !transport.insecure
