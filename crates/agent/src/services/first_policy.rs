@@ -60,6 +60,16 @@ pub(crate) async fn ensure_applied(context: &Context, link: &Link, service: &Ser
     }
 }
 
+/// Why a service that still takes a first policy cannot get it from this host.
+pub(crate) fn file_error(context: &Context, link: &Link, service: &ServiceName) -> Option<String> {
+    let settings = context.configuration.settings();
+    let file = settings.services.get(service)?.first_policy.as_deref()?;
+    if !link.node().state().borrow().services.get(service)?.accepts_first_policy() {
+        return None;
+    }
+    Some(format!("service.{service}.first_policy: {}", read(file).err()?))
+}
+
 #[derive(PartialEq, Eq)]
 enum Progress {
     Done,

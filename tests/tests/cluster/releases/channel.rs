@@ -270,3 +270,27 @@ async fn watch_reports_the_channel_releases_result() -> Result<()> {
     watch("--release dddd444", (1, "rolled back later")).await?;
     watch("--release aaaa111", (0, "completed")).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn channel_waits_for_an_unreadable_first_policy() -> Result<()> {
+    let server = WebServer::start().await?;
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("web.toml");
+    let config = format!(
+        "channel = {{ url = '{}', poll = '200ms' }}\nfirst_policy = {file:?}\n",
+        server.url()
+    );
+    let mut fixture = TestFleet::with_service_config(1, &config).await?;
+    server.set_body(&fixture.release(&Recipe::good("release-1"))?);
+    fixture.fleet.start_all()?;
+    let is_waiting = |status: &v1::StatusResponse| {
+        channel(status).is_some_and(|it| it.trouble().contains("first_policy"))
+    };
+    fixture.wait_at(0, "the channel names the file", is_waiting).await?;
+
+    std::fs::write(&file, "soak = '123ms'")?;
+    wait_for_rollout(&mut fixture, 1).await?;
+    assert!(run_ok(&fixture, &[0], "policy show web").await?.contains("123ms"));
+    Ok(())
+}

@@ -108,10 +108,16 @@ pub(super) async fn run(
                 let name = format!("{TASK_PREFIX}{service}");
                 let own_context = context.clone();
                 let link = link.clone();
+                let leadership = leadership.clone();
                 let service = service.clone();
                 let follow = async move |task| {
                     // Apply the service's initial policy first: it no longer applies once the
                     // channel has pushed a release.
+                    while let Some(why) = first_policy::file_error(&own_context, &link, &service) {
+                        leadership.set_channel_error(&service, Some(why));
+                        sleep(MIN_SCAN_INTERVAL).await;
+                    }
+                    leadership.set_channel_error(&service, None);
                     let _ = timeout(
                         ENROLMENT_TIMEOUT,
                         first_policy::ensure_applied(&own_context, &link, &service),
