@@ -1,5 +1,7 @@
 //! `schema`: shows the database's history, and records a restore.
 
+use std::collections::BTreeSet;
+
 use api::{
     Operation,
     v1::{Release, ServiceStatus, SetSchemaRequest},
@@ -41,7 +43,11 @@ async fn set(context: &mut Context, mut args: SchemaSet) -> Result<u8, Failure> 
     let current = into_service(status, &service).unwrap_or_default();
     let (prompt, request) = match args.backup {
         Some(id) => backup_request(&current, id)?,
-        None => generation_request(context, &current, &args)?,
+        None => {
+            let history = context.client.history(&service, 0).await?;
+            let releases = Vec::from_iter(lookup::releases(Some(&current), &history));
+            generation_request(context, &current, &releases, &args)?
+        }
     };
     prompt.confirm(args.confirmation.yes)?;
     let request = SetSchemaRequest {
@@ -165,6 +171,7 @@ fn backup_request(
 fn generation_request(
     context: &mut Context,
     current: &ServiceStatus,
+    releases: &[&Release],
     args: &SchemaSet,
 ) -> Result<(Override, SetSchemaRequest), Failure> {
     let service = &current.service;
@@ -177,12 +184,16 @@ fn generation_request(
     let undo: Vec<String> = undo.collect::<Result<_, _>>()?;
     let newest =
         current.active.as_ref().map_or(current.completed.as_ref(), |active| active.target.as_ref());
-    if let Some(kept) = newest.filter(|it| it.generation() <= generation && undo.is_empty())
-        && recorded().any(|id| *id == kept.id)
-    {
+    // The fleet cannot know which of these the restored backup has.
+    let is_doubtful = |id: &&String| match releases.iter().find(|it| it.id == **id) {
+        Some(release) if release.generation() > generation || undo.contains(*id) => false,
+        Some(_) if current.rolled_back.contains(id) => true,
+        Some(_) if current.quarantine.iter().any(|it| it.release == **id) => true,
+        _ => undo.is_empty() && newest.is_some_and(|it| it.id == **id),
+    };
+    for kept in recorded().filter(is_doubtful).collect::<BTreeSet<_>>() {
         context.printer.notice(&format!(
-            "the migration of {0} stays recorded, and will not run again; if the database lacks it, add `--undo {0}`",
-            kept.id
+            "the migration of {kept} stays recorded, and will not run again; if the database lacks it, add `--undo {kept}`"
         ));
     }
     let database = current.database.clone().unwrap_or_default();
@@ -196,8 +207,11 @@ fn generation_request(
         "releases of schema version {generation} or later may run, and later schema versions {repeated} again; \
          if the database is newer than that, they may fail or damage data"
     );
-    let assumption =
+    let mut assumption =
         format!("the database is at schema version {generation}, for example after a restore");
+    if !undo.is_empty() {
+        assumption += ", and lacks each migration of --undo, which can then run again";
+    }
     let request = SetSchemaRequest {
         generation: Some(generation),
         undo,
