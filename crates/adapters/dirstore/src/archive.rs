@@ -21,6 +21,7 @@ use ports::channel::Address;
 use crate::listing::hex;
 
 pub use self::{
+    format::plain_head,
     image::ImageOptions,
     pack::{Packed, pack},
     parcel::LocalRelease,

@@ -61,7 +61,7 @@ use ports::{
     store::{Progress, ResolveSourceError, Target},
 };
 
-pub use archive::{Archive, Archives, ImageOptions, LocalRelease, Packed, pack};
+pub use archive::{Archive, Archives, ImageOptions, LocalRelease, Packed, pack, plain_head};
 pub use limits::Limits;
 pub use listing::digest;
 pub use read::Filter;

@@ -1,6 +1,6 @@
 //! Detects a download's format from its first bytes, because the address may have no extension.
 
-use std::io::{self, Read};
+use std::io::{self, BufRead as _, BufReader, Read};
 
 use flate2::bufread::GzDecoder;
 
@@ -47,6 +47,20 @@ pub(super) fn detect(mut chunks: ChunkReader) -> io::Result<Content> {
     })
 }
 
+/// The first bytes of a file, decompressed if it is in a format that releases can have.
+pub fn plain_head(file: impl Read, limit: u64) -> io::Result<Vec<u8>> {
+    let mut file = BufReader::new(file);
+    let start = file.fill_buf()?;
+    let plain: Box<dyn Read> = match (start.starts_with(&GZIP), start.starts_with(&ZSTD)) {
+        (true, _) => Box::new(GzDecoder::new(file)),
+        (_, true) => Box::new(zstd::Decoder::with_buffer(file)?),
+        _ => Box::new(file),
+    };
+    let mut head = Vec::new();
+    plain.take(limit).read_to_end(&mut head)?;
+    Ok(head)
+}
+
 /// Reads all members of a gzip file, and ignores what follows them, as `gzip` does: bsdtar pads its
 /// output with zeros.
 struct Gunzip(Option<GzDecoder<ChunkReader>>);
@@ -67,5 +81,22 @@ impl Read for Gunzip {
             }
         }
         Ok(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn head_is_decompressed() {
+        let plain = &b"one two"[..];
+        let mut gzip = Vec::new();
+        flate2::read::GzEncoder::new(plain, flate2::Compression::fast())
+            .read_to_end(&mut gzip)
+            .unwrap();
+        for file in [plain.to_vec(), gzip, zstd::encode_all(plain, 0).unwrap()] {
+            assert_eq!(plain_head(&file[..], 3).unwrap(), b"one");
+        }
     }
 }

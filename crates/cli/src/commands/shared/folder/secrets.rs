@@ -1,6 +1,9 @@
 //! Finds entries that usually contain credentials.
 
-use std::{fs::Metadata, path::Path};
+use std::{
+    fs::{File, Metadata},
+    path::Path,
+};
 
 use provision::backup::{RECORD_FILE, SECRETS_FILE, STATE_FILE};
 
@@ -42,7 +45,8 @@ const KEY_EXTENSIONS: [&str; 5] = ["key", "p12", "pfx", "ppk", "jks"];
 /// Files that may be keys or certificates, so that their content decides. Cloud providers put keys
 /// into JSON.
 const AMBIGUOUS_EXTENSIONS: [&str; 4] = ["", "pem", "p8", "json"];
-const BACKUP_EXTENSIONS: [&str; 6] = ["", "tar", "backup", "bak", "json", "new"];
+const BACKUP_EXTENSIONS: [&str; 9] =
+    ["", "tar", "backup", "bak", "json", "new", "gz", "tgz", "zst"];
 const MAX_KEY_BYTES: u64 = 32 << 10;
 
 /// Whether the entry at `path`, below `root`, is a git repository, a backup, or a file with credentials.
@@ -58,7 +62,9 @@ pub(super) fn is_secret(root: &Path, path: &Path, metadata: &Metadata) -> bool {
     if !metadata.is_file() {
         return metadata.is_dir() && name == ".git";
     }
-    let may_be_backup = BACKUP_EXTENSIONS.contains(&&*extension) || name.contains(".tar.");
+    let may_be_backup = BACKUP_EXTENSIONS.contains(&&*extension)
+        || name.contains(".tar.")
+        || name.contains(".backup.");
     if is_environment_file(path)
         || is_composer_login(root, path)
         || (may_be_backup && is_backup(&root.join(path)))
@@ -80,9 +86,10 @@ fn is_backup(file: &Path) -> bool {
         return true;
     }
 
-    let head = head(file, 1024).unwrap_or_default();
-    api::archive::Label::find(head.as_bytes()).is_some()
-        || (head.starts_with(r#"{"format":"#) && head.contains(r#""taken_by":"#))
+    let head = File::open(file).and_then(|it| dirstore::plain_head(it, 1024)).unwrap_or_default();
+    let text = String::from_utf8_lossy(&head);
+    api::archive::Label::find(&head).is_some()
+        || (text.starts_with(r#"{"format":"#) && text.contains(r#""taken_by":"#))
 }
 
 pub(crate) fn is_environment_file(path: &Path) -> bool {
