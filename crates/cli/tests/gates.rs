@@ -217,3 +217,16 @@ async fn lift_reports_quarantine_in_other_service() {
         assert_exit(&agent, "quarantine lift dir-0bad --service web --reason fixed --yes", 0).await;
     assert!(output.out.contains("--service worker"), "{}", output.out);
 }
+
+#[tokio::test]
+async fn approval_before_the_canary_warns() {
+    for waves in [0, 1] {
+        let mut status = status(&[]);
+        status.services[0].active.as_mut().unwrap().waves = waves;
+        let agent =
+            FakeAgent::start(Script { status: Some(Ok(status)), ..Script::default() }).await;
+        let output = run(&[&agent], &["approve", "r42"]).await;
+        assert_eq!(output.code, Some(0), "{}", output.err);
+        assert_eq!(output.err.contains("comes after the canary"), waves == 0, "{}", output.err);
+    }
+}

@@ -2,7 +2,7 @@
 
 use api::{
     ClientError, Operation,
-    v1::{ApproveRequest, ServiceStatus},
+    v1::{ApproveRequest, GatePoint, ServiceStatus},
 };
 use model::ServiceName;
 
@@ -10,12 +10,16 @@ use super::{
     Context, operator,
     shared::{
         application::for_each,
-        fleet_level,
+        confirm, fleet_level,
         gates::{describe, find, is_closed, rest_of_push, with_remaining_gates},
         witness,
     },
 };
-use crate::{args::Approve, failure::Failure, render::Done};
+use crate::{
+    args::Approve,
+    failure::Failure,
+    render::{Done, warn},
+};
 
 pub(super) async fn run(context: &mut Context, args: Approve) -> Result<u8, Failure> {
     let services =
@@ -34,6 +38,25 @@ fn needs_approval(service: &ServiceStatus, args: &Approve) -> bool {
     })
 }
 
+/// An approval counts from now on, also for a gate that was meant for a review of the canary.
+fn confirm_early(service: Option<&ServiceStatus>, args: &Approve) -> Result<(), Failure> {
+    let unstarted = find(service, args.rollout).filter(|it| it.waves == 0);
+    let Some(service) = unstarted.and(service) else { return Ok(()) };
+    let policy = service.effective_policy();
+    let later = policy.gates.iter().find(|gate| {
+        gate.approvals > 0
+            && matches!(gate.at(), GatePoint::Wave | GatePoint::Done)
+            && args.gate.as_ref().is_none_or(|name| *name == gate.name)
+    });
+    let Some(gate) = later else { return Ok(()) };
+
+    warn(&format!(
+        "no host of {} has this release yet, but this approval also counts for the gate {}, which comes after the canary. To approve another gate only, use --gate",
+        service.service, gate.name
+    ));
+    if confirm::must_confirm() { confirm::prompt("approve") } else { Ok(()) }
+}
+
 async fn approve(
     context: &mut Context,
     service: ServiceName,
@@ -43,6 +66,7 @@ async fn approve(
     let rollout = args.rollout;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "an approval")?;
+    confirm_early(status.service(service.as_str()), args)?;
     let option = args.gate.as_ref().map(|gate| format!(" --gate {gate}")).unwrap_or_default();
     let command = |service: &ServiceName| {
         format!("deployinator approve {rollout} --service {service}") + &option
