@@ -55,6 +55,10 @@ pub trait Frontend {
     ) -> Option<(String, String)>;
     /// Builds a client from values in the formats of `--agent` and `--tls`.
     async fn client(&self, agents: &[String], tls: &str) -> Result<Client, Failure>;
+    /// Limits a client to one host's agent. Hosts in memory have no address that it could call.
+    async fn pin(&self, client: &Client, host: &HostId, address: SocketAddr) -> Client {
+        client.pinned_to_host(host, address).await
+    }
 }
 
 /// One command's access to a fleet. It holds the lock of the fleet's folder, except in a dry run.

@@ -207,6 +207,71 @@ async fn update_of_a_restored_front_host_converges() {
     }
 }
 
+/// Without optimisation, `recover` needs more stack than a test's thread has.
+fn on_main_stack(test: impl AsyncFnOnce() + Send + 'static) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let thread = std::thread::Builder::new().stack_size(8 << 20);
+    thread.spawn(move || runtime.block_on(test())).unwrap().join().unwrap();
+}
+
+#[test]
+fn recovery_of_a_restored_front_host_converges() {
+    on_main_stack(async || {
+        let (world, earlier) = fleet().await;
+        let expected = world.state();
+        assert_eq!(world.command("recover").await.unwrap(), "");
+
+        for snapshot in earlier {
+            world.machines.borrow_mut()[1] = snapshot.machines[1].clone();
+            let start = world.snapshot();
+            let steps = world.command("recover").await.unwrap();
+            assert!(steps.contains("give h2 the settings"), "{steps}");
+            world.assert_state(&expected, "recover");
+
+            world.restore(&start);
+            world.cut_and_repeat("recover", &[0], &expected).await;
+            assert_eq!(world.command("recover").await.unwrap(), "");
+        }
+    });
+}
+
+/// h1 is lost, and h2 must serve the whole site without it.
+async fn play_loss(world: &Rc<World>, command: &str) {
+    world.machines.borrow_mut()[0].is_off = true;
+    let start = world.snapshot();
+    let unchanged = world.state();
+    let refusal = world.command("recover").await.unwrap_err();
+    assert!(refusal.next.unwrap().contains("--lost h1"));
+    world.assert_state(&unchanged, "a refusal");
+
+    world.command(command).await.unwrap();
+    let expected = world.state();
+    assert!(!expected["h2 loaded web.caddy"].contains("192.0.2.1"));
+    assert!(!expected["h3 loaded 30-inventory.toml"].contains("192.0.2.1"));
+    world.assert_site_is_whole(&[1], command);
+
+    world.restore(&start);
+    world.cut_and_repeat(command, &[1], &expected).await;
+    assert_eq!(world.command(command).await.unwrap(), "");
+}
+
+#[test]
+fn recovery_without_a_lost_host_converges() {
+    on_main_stack(async || {
+        let (world, _) = fleet().await;
+        play_loss(&world, "recover --lost h1").await;
+    });
+}
+
+#[test]
+fn recovery_moves_the_site_of_a_lost_front_host() {
+    on_main_stack(async || {
+        let (world, _) = fleet().await;
+        world.command("setup --service web --no-front h2").await.unwrap();
+        play_loss(&world, "recover --lost h1 --front h2").await;
+    });
+}
+
 #[tokio::test]
 async fn restored_host_gets_the_account_of_a_service_that_it_has_missed() {
     let (world, _) = fleet().await;

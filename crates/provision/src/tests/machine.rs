@@ -2,12 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use model::forming::{self, FormingState};
+
 use crate::{
     Request,
     inspect::caddy::{CADDYFILE, OWN_CADDYFILE, SITES_DIR},
     record::files::{CONFIG_DIR, ConfigFiles, TLS_DIR},
     ssh::request::Action,
 };
+
+pub(super) const CLUSTER: &str = "c1";
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Machine {
@@ -24,7 +28,7 @@ pub(crate) struct Machine {
     is_reload_due: bool,
 }
 
-fn report(key: &str, value: &str) -> String {
+pub(super) fn report(key: &str, value: &str) -> String {
     format!("deployinator-setup {key} {value}\n")
 }
 
@@ -51,6 +55,7 @@ impl Machine {
         let absolute = |path: &str| path.trim_start_matches('.').to_owned();
         match request {
             Request::Inspect => return Some(self.inspect()),
+            Request::InspectState(_) => return Some(self.inspect_state()),
             Request::Write { path, content, .. } => {
                 self.disk.insert(absolute(path), String::from_utf8(content.to_vec()).unwrap());
             }
@@ -93,6 +98,17 @@ impl Machine {
             _ => (),
         }
         Some(String::new())
+    }
+
+    fn inspect_state(&self) -> String {
+        let forming = forming::Record {
+            state: FormingState::Member { cluster: CLUSTER.parse().unwrap() },
+            ..Default::default()
+        };
+        report("identity", &format!(r#"{{"state":"{}"}}"#, self.number))
+            + &report("forming", &serde_json::to_string(&forming).unwrap())
+            + &report("certificate", &hex(&self.disk[&format!("{TLS_DIR}/tls.crt")]))
+            + &report("bans", r#"{"bans":[]}"#)
     }
 
     fn inspect(&self) -> String {

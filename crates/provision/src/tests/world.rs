@@ -3,23 +3,26 @@
 use std::{
     cell::{Cell, RefCell},
     fs,
+    future::poll_fn,
+    net::SocketAddr,
     path::PathBuf,
     rc::Rc,
 };
 
 use api::{
-    Client, Failure,
-    fake::{FakeAgent, Script},
+    Client, Failure, Operation,
+    fake::{FakeAgent, OperatorRequest, Script},
     v1,
 };
 use clap::Parser;
-use model::ServiceName;
+use model::{HostId, ServiceName, fleet::Operator};
+use serde_json::json;
 use tempfile::TempDir;
 
-use super::machine::Machine;
+use super::machine::{CLUSTER, Machine, report};
 use crate::{
     Change, Frontend, HostError, Meter, Report, Request, Scope, Session,
-    commands::{export::export, replace_ca, setup},
+    commands::{export::export, recover, replace_ca, setup},
     local::{LocalState, saved_fleets::Fleets},
     options::{Destination, ReplaceCa, Setup, SshArgs},
     ssh::{Fault, Transport},
@@ -48,15 +51,24 @@ struct Arguments {
     setup: Setup,
 }
 
+#[derive(Parser)]
+struct RecoverArguments {
+    #[command(flatten)]
+    options: recover::Options,
+}
+
 impl World {
     pub(super) async fn new(hosts: usize) -> Rc<Self> {
+        let state = b"{}\n{}\n".to_vec();
+        let about = v1::Backup { bytes: state.len() as u64, ..Default::default() };
+        let script = Script { backup: Some((about, state)), ..Script::default() };
         Rc::new(Self {
             machines: RefCell::new((1..=hosts).map(Machine::new).collect()),
             budget: Cell::new(usize::MAX),
             owner: Cell::new(None),
             // The fleet's folder is synced at each write.
             home: tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap(),
-            cluster: FakeAgent::start(Script::default()).await,
+            cluster: FakeAgent::start(script).await,
         })
     }
 
@@ -71,6 +83,7 @@ impl World {
 
     pub(super) fn restore(&self, snapshot: &Snapshot) {
         self.machines.replace(snapshot.machines.clone());
+        self.cluster.script().operator_requests.clear();
         for (name, content) in LOCAL_FILES.iter().zip(&snapshot.local) {
             fs::write(self.folder().join(name), content).unwrap();
         }
@@ -90,10 +103,21 @@ impl World {
         let mut session =
             Session::new(Box::new(self.clone()), local, &ssh, Vec::new(), "ann".into())?;
         session.ssh = Box::new(self.clone());
-        let session = &mut session.with_cluster().await?;
 
         let line = line.replace('~', self.home.path().to_str().unwrap());
         let words: Vec<&str> = line.split(' ').collect();
+        if words[0] == "recover" {
+            let options = RecoverArguments::parse_from(words).options;
+            let mut recovery = Box::pin(recover(&mut session, options));
+            // The cluster carries out a removal before the command gets the response.
+            let with_cluster = poll_fn(|context| {
+                self.publish();
+                recovery.as_mut().poll(context)
+            });
+            return with_cluster.await;
+        }
+
+        let session = &mut session.with_cluster().await?;
         let (hosts, scope) = match words[..] {
             ["export"] => return export(session).await,
             ["replace-ca"] => {
@@ -138,6 +162,28 @@ impl World {
         Ok(Box::pin(change).await?.apply(session).await?.concat())
     }
 
+    fn is_removed(&self, host: &str) -> bool {
+        self.cluster.script().operator_requests.iter().any(|request| {
+            matches!(request, OperatorRequest::Operation(Operation::RemoveHost(it)) if it.host == host)
+        })
+    }
+
+    /// The JSON of `cluster show`.
+    fn show_cluster(&self) -> String {
+        let cluster = self.cluster.script().cluster.clone().unwrap().unwrap();
+        let member = |it: &v1::FleetHost| json!({ "host": it.host, "address": it.address, "quiet_ms": it.quiet_ms });
+        let hosts: Vec<_> = cluster.hosts.iter().map(member).collect();
+        let view = json!({
+            "cluster": CLUSTER,
+            "revision": 1,
+            "stale": null,
+            "hosts": hosts,
+            "voters": hosts,
+            "silent": cluster.silent,
+        });
+        view.to_string()
+    }
+
     /// Makes the cluster report what the agents have loaded.
     fn publish(&self) {
         let mut cluster = v1::ClusterShowResponse::default();
@@ -145,6 +191,10 @@ impl World {
         for machine in self.machines.borrow().iter() {
             let Some(files) = &machine.agent else { continue };
             let host = format!("h{}", machine.number);
+            if self.is_removed(&host) {
+                continue;
+            }
+            cluster.silent.extend(machine.is_off.then(|| host.clone()));
             for service in files.services() {
                 let known = status.services.iter().position(|it| it.service == service);
                 let index = known.unwrap_or_else(|| {
@@ -167,6 +217,18 @@ impl World {
         script.cluster = Some(Ok(cluster));
         script.status = Some(Ok(status));
     }
+}
+
+/// Returns the steps of the plan.
+async fn recover(session: &mut Session, mut options: recover::Options) -> Result<String, Failure> {
+    // The cluster is ready at once, or never.
+    options.timeout = std::time::Duration::ZERO;
+    let plan = recover::prepare(session, &options, false).await?;
+    if !plan.steps.is_empty() {
+        let operator = Operator::new("ann", "recover");
+        Box::pin(recover::apply(session, &plan, &options, &operator)).await?;
+    }
+    Ok(crate::join(&plan.steps))
 }
 
 impl Transport for Rc<World> {
@@ -193,6 +255,9 @@ impl Transport for Rc<World> {
             let before = self.machines.borrow()[index].clone();
             if before.is_off || self.budget.get() == 0 {
                 return Err(error(Fault::Unreachable));
+            }
+            if matches!(request, Request::ShowCluster { .. }) && before.agent.is_some() {
+                output += &report("cluster", &self.show_cluster());
             }
             output +=
                 &self.machines.borrow_mut()[index].run(request).ok_or(error(Fault::Request))?;
@@ -235,5 +300,10 @@ impl Frontend for Rc<World> {
 
     async fn client(&self, _: &[String], _: &str) -> Result<Client, Failure> {
         Ok(Client::new(vec![self.cluster.address().clone()]))
+    }
+
+    async fn pin(&self, client: &Client, _: &HostId, _: SocketAddr) -> Client {
+        // The scripted cluster lists no secrets, and a retry would wait for them.
+        client.without_retries()
     }
 }

@@ -121,7 +121,8 @@ pub(super) struct Ban {
     pub(super) name: String,
 }
 
-/// The replicated state in a backup. No other call reports identities and revocations.
+/// The replicated state in a backup. No other call reports identities and revocations. It stays
+/// untyped, so that a recovery also works on agents that are newer than this command line.
 #[derive(Clone, Default)]
 pub(super) struct Log(pub(super) Value);
 
@@ -193,7 +194,7 @@ impl Surveyed {
     /// A client that calls no other agent, because those may be in another cluster.
     pub(super) async fn client(&self, session: &Session) -> Client {
         match self.host.facts.files.address() {
-            Some(address) => session.client.pinned_to_host(&self.name, address).await,
+            Some(address) => session.frontend.pin(&session.client, &self.name, address).await,
             None => session.client.clone(),
         }
     }
