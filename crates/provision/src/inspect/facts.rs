@@ -139,6 +139,7 @@ pub struct Facts {
     pub has_useradd: bool,
     pub has_runc: bool,
     pub enforces_selinux: bool,
+    pub is_on_ec2: bool,
     /// An agent has run here before.
     pub has_state: bool,
     pub is_read_only: bool,
@@ -214,6 +215,7 @@ impl Facts {
             has_useradd: has("useradd"),
             has_runc: has("runc"),
             enforces_selinux: has("selinux"),
+            is_on_ec2: has("ec2"),
             has_state: has("state"),
             is_read_only: has("read-only"),
             is_running: has("running"),

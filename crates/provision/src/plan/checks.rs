@@ -178,6 +178,12 @@ pub(super) fn warnings(host: &Host, settings: &Settings, inventory: &Inventory) 
                  `--user NAME`; once {name} is set up, set its `user` with `deployinator hosts configure FILE`"
             ));
         }
+        if facts.is_on_ec2 && programs.metadata.is_none() {
+            warnings.push(format!(
+                "{name} can read this EC2 instance's credentials. Unless it needs them, set \
+                 service.{name}.metadata = false with `deployinator hosts configure FILE`"
+            ));
+        }
         let Some(port) = service.port() else { continue };
         if service.address.is_ipv6() {
             warnings.push(format!(

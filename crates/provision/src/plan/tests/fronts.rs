@@ -82,3 +82,12 @@ fn enforcing_selinux_gets_the_command_for_the_log_folder() {
     let warns = |host: usize| plans[host].setup.warnings.concat().contains("httpd_log_t");
     assert_eq!([warns(0), warns(1)], [false, true]);
 }
+
+#[test]
+fn new_service_on_ec2_is_warned_of_the_credentials() {
+    let mut fleet = Fleet::running(2);
+    fleet.hosts[1].facts.is_on_ec2 = true;
+    let plans = fleet.plan("h1 h2 --service worker").unwrap();
+    let warns = |host: usize| plans[host].setup.warnings.concat().contains("worker.metadata");
+    assert_eq!([warns(0), warns(1)], [false, true]);
+}

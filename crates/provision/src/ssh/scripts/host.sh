@@ -46,6 +46,7 @@ inspect() {
     [ ! -e /var/lib/deployinator/identity.json ] || report state
     if [ -e /etc/NIXOS ] || [ ! -w /etc/systemd/system ]; then report read-only; fi
     [ "$(cat /sys/fs/selinux/enforce)" != 1 ] || report selinux
+    [ "$(cat /sys/class/dmi/id/sys_vendor)" != "Amazon EC2" ] || report ec2
     if command -v useradd > /dev/null; then report useradd; fi
     if command -v runc > /dev/null; then report runc; fi
     if systemctl is-active --quiet deployinatord; then report running; fi
