@@ -245,6 +245,11 @@ async fn play_loss(world: &Rc<World>, command: &str) {
     world.assert_state(&unchanged, "a refusal");
 
     world.command(command).await.unwrap();
+    let is_removal = |request: &OperatorRequest| {
+        let OperatorRequest::Operation(Operation::RemoveHost(it)) = request else { return false };
+        it.by.as_ref().is_some_and(|by| by.name == "bob" && by.reason == "it is gone")
+    };
+    assert!(world.cluster.script().operator_requests.iter().any(is_removal));
     let expected = world.state();
     assert!(!expected["h2 loaded web.caddy"].contains("192.0.2.1"));
     assert!(!expected["h3 loaded 30-inventory.toml"].contains("192.0.2.1"));

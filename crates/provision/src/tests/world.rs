@@ -225,7 +225,7 @@ async fn recover(session: &mut Session, mut options: recover::Options) -> Result
     options.timeout = std::time::Duration::ZERO;
     let plan = recover::prepare(session, &options, false).await?;
     if !plan.steps.is_empty() {
-        let operator = Operator::new("ann", "recover");
+        let operator = Operator::new("bob", "it is gone");
         Box::pin(recover::apply(session, &plan, &options, &operator)).await?;
     }
     Ok(crate::join(&plan.steps))

@@ -178,3 +178,34 @@ pub(super) fn adopt(
     });
     local.save()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::local::Record;
+
+    #[test]
+    fn services_with_one_port_are_named() {
+        let golden = include_str!("../../plan/tests/record.golden.json");
+        let mut record = FleetRecord::decode(golden).unwrap().unwrap();
+        assert_eq!(shared_ports(&record), [""; 0]);
+
+        let web = record.services[&"web".parse::<model::ServiceName>().unwrap()].clone();
+        record.services.insert("shop".parse().unwrap(), web);
+        assert!(shared_ports(&record).concat().starts_with("shop, web all use port 8080"));
+    }
+
+    #[test]
+    fn restore_is_unfinished_only_on_its_own_host() {
+        for (oldest, expected) in [("root@new", true), ("root@other", false)] {
+            let record: Record = serde_json::from_value(serde_json::json!({
+                "admin": "ann",
+                "formed": true,
+                "hosts": [{ "name": "h1", "ssh": oldest, "agent": "192.0.2.1:7100" }],
+                "restore": { "taken_at": "night", "restored": [], "host": "root@new" },
+            }))
+            .unwrap();
+            assert_eq!(record.unfinished_restore().is_some(), expected);
+        }
+    }
+}
