@@ -105,7 +105,7 @@ impl Change {
     ) -> Result<BTreeSet<String>, Failure> {
         let Self { plan, planner } = self;
         let edits = &plan.hosts;
-        for host in edits.iter().filter(|_| plan.covers_fleet) {
+        for host in plan.fleet_hosts() {
             session.progress(&summary::installing(host));
             install_prerequisites(session, host)?;
         }
@@ -127,7 +127,7 @@ impl Change {
         }
         // Record the hosts before any agent starts, because a later run must know every host that
         // may be in a cluster.
-        if plan.covers_fleet && !edits.is_empty() {
+        if !plan.fleet_hosts().is_empty() {
             let hosts = edits.iter().map(|host| recorded_host(session, host)).collect();
             session.local.save_hosts(hosts, &session.extra_agents)?;
         }
@@ -136,11 +136,11 @@ impl Change {
         for edit in edits {
             let host = &edit.host;
             if edit.is_change() && !host.is_new() {
-                edit.write(session).map_err(|failure| match changed.is_empty() {
-                    true => failure,
-                    false => {
-                        with_note(failure, &format!("these keep the new one: {}", join(&changed)))
+                edit.write(session).map_err(|failure| {
+                    if changed.is_empty() {
+                        return failure;
                     }
+                    with_note(failure, &format!("these keep the new one: {}", join(&changed)))
                 })?;
                 changed.push(host.name());
             }
@@ -155,10 +155,8 @@ impl Change {
     pub(crate) fn commit(&mut self, session: &Session) -> Result<(), Failure> {
         let transaction = &mut self.planner.transaction;
         transaction.record = self.plan.record.clone();
-        if self.plan.covers_fleet {
-            let updated = &self.plan.hosts;
-            transaction.outdated.retain(|name| updated.iter().all(|it| it.host.name() != *name));
-        }
+        let updated = self.plan.fleet_hosts();
+        transaction.outdated.retain(|name| updated.iter().all(|it| it.host.name() != *name));
         let serial = self.planner.file.as_ref().and_then(|file| file.serial.as_ref());
         let origin =
             serial.map(|it| Origin { admin: session.local.own_admin(), serial: *it.get_ref() });

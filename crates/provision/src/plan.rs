@@ -69,6 +69,13 @@ pub(crate) struct Plan {
     pub(crate) standby_notes: Vec<String>,
 }
 
+impl Plan {
+    /// All hosts of the fleet, or none if the plan has only some.
+    pub(crate) fn fleet_hosts(&self) -> &[Edit] {
+        if self.covers_fleet { &self.hosts } else { &[] }
+    }
+}
+
 /// The results of testing an earlier plan on the hosts.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Findings {

@@ -91,7 +91,7 @@ pub async fn install(session: &mut Session, plan: &Plan) -> Result<(), Failure> 
     changed.map_err(|failure| incomplete(with_note(failure, "the old CA may still be trusted")))
 }
 
-/// Succeeds only if no host of the cluster trusts another CA, as one that `install` has left out.
+/// Must follow [`install`]. Fails if a host still trusts another CA, such as one that was left out.
 pub async fn finish(session: &mut Session, plan: &Plan) -> Result<(), Failure> {
     verify(session, plan).await.map_err(incomplete)?;
     session.local.record.pending_ca = None;

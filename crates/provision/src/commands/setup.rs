@@ -115,7 +115,7 @@ pub async fn run(session: &mut Session, args: &Setup) -> Result<Summary, Failure
     readiness::check(session, &change).await?;
     let mut summary = summary::ready(&session.local, &change.planner, &change.plan, sites);
     if args.rebuild {
-        rebuild::finish(session, args, &mut summary).await?;
+        rebuild::finish(session, &change.planner.args, &mut summary).await?;
     }
     Ok(summary)
 }

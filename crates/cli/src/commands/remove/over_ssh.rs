@@ -133,7 +133,8 @@ impl ManagedHosts {
         }
         // Go host by host, because a drained host holds a slot until the service is out of its
         // configuration.
-        for host in Vec::from_iter(self.edits(plan).iter().map(|edit| edit.host.name())) {
+        let hosts: Vec<_> = self.edits(plan).iter().map(|edit| edit.host.name()).collect();
+        for host in hosts {
             let mut declared = declared_on(&host, plan, &plan.status);
             // The user may have edited the files without a reload.
             let reloads = !declared.is_empty();
