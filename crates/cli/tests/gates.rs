@@ -220,13 +220,23 @@ async fn lift_reports_quarantine_in_other_service() {
 
 #[tokio::test]
 async fn approval_before_the_canary_warns() {
-    for waves in [0, 1] {
+    for (waves, has_start_gate, warns) in [(0, false, true), (0, true, false), (1, false, false)] {
         let mut status = status(&[]);
-        status.services[0].active.as_mut().unwrap().waves = waves;
+        let web = &mut status.services[0];
+        let policy = format!("{POLICY}[[gate]]\nname = 'go'\nat = 'start'\napprovals = 1");
+        web.policy = Some(config::policy(&policy, "test").unwrap().into());
+        let active = web.active.as_mut().unwrap();
+        active.waves = waves;
+        if has_start_gate {
+            let review = active.gates[0].clone();
+            let at = GatePoint::Start.into();
+            active.gates.push(GateStatus { name: "go".into(), at, ..review });
+        }
+
         let agent =
             FakeAgent::start(Script { status: Some(Ok(status)), ..Script::default() }).await;
         let output = run(&[&agent], &["approve", "r42"]).await;
         assert_eq!(output.code, Some(0), "{}", output.err);
-        assert_eq!(output.err.contains("comes after the canary"), waves == 0, "{}", output.err);
+        assert_eq!(output.err.contains("comes after the canary"), warns, "{}", output.err);
     }
 }

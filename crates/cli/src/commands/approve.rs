@@ -2,7 +2,7 @@
 
 use api::{
     ClientError, Operation,
-    v1::{ApproveRequest, GatePoint, ServiceStatus},
+    v1::{ApproveRequest, GatePoint, GateStatus, ServiceStatus},
 };
 use model::ServiceName;
 
@@ -27,32 +27,39 @@ pub(super) async fn run(context: &mut Context, args: Approve) -> Result<u8, Fail
     for_each(&services, async |service| approve(context, service, &services, &args).await).await
 }
 
-fn needs_approval(service: &ServiceStatus, args: &Approve) -> bool {
+/// The closed gates that the approval can count for.
+fn approved_gates<'a>(
+    service: &'a ServiceStatus,
+    args: &'a Approve,
+) -> impl Iterator<Item = &'a GateStatus> {
     let policy = service.effective_policy();
-    let mut gates =
-        find(Some(service), args.rollout).into_iter().flat_map(|rollout| &rollout.gates);
-    gates.any(|gate| {
+    let gates = find(Some(service), args.rollout).into_iter().flat_map(|rollout| &rollout.gates);
+    gates.filter(move |gate| {
         is_closed(gate)
             && args.gate.as_ref().is_none_or(|name| *name == gate.name)
             && policy.gates.iter().any(|rule| rule.name == gate.name && rule.approvals > 0)
     })
 }
 
+fn needs_approval(service: &ServiceStatus, args: &Approve) -> bool {
+    approved_gates(service, args).next().is_some()
+}
+
 /// An approval counts from now on, also for a gate that was meant for a review of the canary.
-fn confirm_early(service: Option<&ServiceStatus>, args: &Approve) -> Result<(), Failure> {
-    let unstarted = find(service, args.rollout).filter(|it| it.waves == 0);
-    let Some(service) = unstarted.and(service) else { return Ok(()) };
-    let policy = service.effective_policy();
-    let later = policy.gates.iter().find(|gate| {
-        gate.approvals > 0
-            && matches!(gate.at(), GatePoint::Wave | GatePoint::Done)
-            && args.gate.as_ref().is_none_or(|name| *name == gate.name)
-    });
-    let Some(gate) = later else { return Ok(()) };
+fn confirm_early(service: &ServiceStatus, args: &Approve) -> Result<(), Failure> {
+    let Some(rollout) = find(Some(service), args.rollout) else { return Ok(()) };
+    // The first service of a joint push has the canary.
+    if rollout.waves > 0 || rollout.joint.first().is_some_and(|it| *it != service.service) {
+        return Ok(());
+    }
+    let next = approved_gates(service, args).min_by_key(|gate| gate.at);
+    let Some(gate) = next.filter(|it| matches!(it.at(), GatePoint::Wave | GatePoint::Done)) else {
+        return Ok(());
+    };
 
     warn(&format!(
-        "no host of {} has this release yet, but this approval also counts for the gate {}, which comes after the canary. To approve another gate only, use --gate",
-        service.service, gate.name
+        "the gate {} comes after the canary, but no host has this release yet. To review the canary, approve later",
+        gate.name
     ));
     if confirm::must_confirm() { confirm::prompt("approve") } else { Ok(()) }
 }
@@ -66,7 +73,9 @@ async fn approve(
     let rollout = args.rollout;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "an approval")?;
-    confirm_early(status.service(service.as_str()), args)?;
+    if let Some(first) = status.service(service.as_str()).filter(|_| service == chosen[0]) {
+        confirm_early(first, args)?;
+    }
     let option = args.gate.as_ref().map(|gate| format!(" --gate {gate}")).unwrap_or_default();
     let command = |service: &ServiceName| {
         format!("deployinator approve {rollout} --service {service}") + &option
