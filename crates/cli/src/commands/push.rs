@@ -212,7 +212,7 @@ async fn deliver_and_push(
     let changes = policy_changes(current, push.policy.as_ref());
     let mut confirmed = admission::confirm_naming(&context.client, services, &push).await?;
     confirmed.extend(risks::confirm_data(context, current, &push, Path::new(&source)).await?);
-    risks::confirm_first_system(context, &services[0], &push).await?;
+    risks::confirm_first_system(context, &services[0]).await?;
     risks::confirm_older_commit(context, services, &git_rev, Path::new(&source)).await?;
     let mut pushed =
         context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;

@@ -44,7 +44,7 @@ async fn set(context: &mut Context, mut args: SchemaSet) -> Result<u8, Failure> 
     let (prompt, request) = match args.backup {
         Some(id) => backup_request(&current, id)?,
         None => {
-            let history = context.client.history(&service, 0).await?;
+            let history = context.client.history(&service, 0).await.unwrap_or_default();
             let releases = Vec::from_iter(lookup::releases(Some(&current), &history));
             generation_request(context, &current, &releases, &args)?
         }

@@ -28,7 +28,14 @@ const PROVIDERS: [Provider; 2] = [
         },
         ids: &["repository_id", "repository_owner_id"],
         limits: &[
-            &["ref", "ref_protected", "workflow_ref", "environment", "actor_id"],
+            &[
+                "ref",
+                "ref_protected",
+                "workflow_ref",
+                "job_workflow_ref",
+                "environment",
+                "actor_id",
+            ],
             &["event_name", "environment", "actor_id"],
         ],
     },

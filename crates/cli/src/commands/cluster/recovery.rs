@@ -74,14 +74,18 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
 /// After a total loss, a scheduled backup of the new, empty cluster would replace the one that the
 /// recovery needs.
 fn keep_other_cluster(path: &Path, new: &[u8]) -> io::Result<()> {
-    let old = if path.is_file() { fs::read(path)? } else { Vec::new() };
-    let Some(cluster) = cluster_of(&old) else { return Ok(()) };
-    if cluster_of(new).as_ref() == Some(&cluster) {
+    if !path.is_file() {
         return Ok(());
     }
+    let cluster = fs::read(path).map_or(Some("unreadable".to_owned()), |old| cluster_of(&old));
+    let Some(cluster) = cluster.filter(|it| Some(it) != cluster_of(new).as_ref()) else {
+        return Ok(());
+    };
 
-    let kept = path.with_added_extension(cluster.replace('/', "-"));
-    write(&kept, &old)?;
+    let mut name = path.file_stem().unwrap_or_default().to_owned();
+    name.push(format!("-{}", cluster.replace('/', "-")));
+    let kept = path.with_file_name(name).with_added_extension(path.extension().unwrap_or_default());
+    fs::rename(path, &kept)?;
     render::warn(&format!(
         "{} had a backup of another cluster, which is kept as {}",
         path.display(),
@@ -196,7 +200,7 @@ mod tests {
             keep_other_cluster(&path, file.as_bytes()).unwrap();
             write(&path, file.as_bytes()).unwrap();
         }
-        let kept = fs::read_to_string(dir.path().join("fleet.backup.c1")).unwrap();
+        let kept = fs::read_to_string(dir.path().join("fleet-c1.backup")).unwrap();
         assert_eq!(kept, backup("c1", "last"));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
     }

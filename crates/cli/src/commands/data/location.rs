@@ -251,7 +251,8 @@ impl Location {
         }
 
         if !services.is_empty() {
-            let pending = |status: &_| starting(status, host, &services);
+            let began = Instant::now();
+            let pending = |status: &_| starting(status, host, &services, began);
             wait::until(context, host.as_str(), Some(timeout), pending).await?;
             context.printer.reached(Some(host), &services, "in service");
         }
@@ -264,6 +265,7 @@ pub(super) fn starting(
     status: &StatusResponse,
     host: &HostId,
     services: &[ServiceName],
+    began: Instant,
 ) -> Result<Vec<Pending>, Failure> {
     let mut pending = Vec::new();
     for name in services {
@@ -276,8 +278,12 @@ pub(super) fn starting(
             service.host(host.as_str()).filter(|it| !it.stands_by).ok_or_else(|| failed(""))?;
         let Some(waiting) = Goal::In.pending(service, found) else { continue };
 
+        // An older hold is about the data from before.
         let keeps_failing = |hold: &&v1::Hold| {
-            hold.name == "retry_later" && hold.host() == found.host && hold.waits_for_person()
+            hold.name == "retry_later"
+                && hold.host() == found.host
+                && hold.waits_for_person()
+                && Duration::from_millis(hold.lasted_ms) < began.elapsed()
         };
         if let Some(hold) = service.holds.iter().find(keeps_failing) {
             return Err(failed(&format!(": {}", hold.text)));

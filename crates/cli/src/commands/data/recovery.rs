@@ -335,7 +335,9 @@ impl Recovery<'_> {
         }
 
         self.wait_for_release(name).await?;
-        let pending = |status: &_| location::starting(status, &self.host, slice::from_ref(name));
+        let began = tokio::time::Instant::now();
+        let pending =
+            |status: &_| location::starting(status, &self.host, slice::from_ref(name), began);
         wait::until(self.context, name.as_str(), Some(self.timeout), pending).await
     }
 }

@@ -6,7 +6,7 @@ use api::{
     application::short_commit,
     v1::{PushRequest, ServiceStatus},
 };
-use model::ServiceName;
+use model::{ServiceName, fleet::Provenance};
 use provision::join;
 
 use super::checkout;
@@ -31,13 +31,15 @@ pub(super) async fn confirm_data(
     if !confirm::must_confirm() {
         return Ok(Vec::new());
     }
-    let may_spread = current.iter().any(|it| it.hosts.len() > 1)
-        && [source, Path::new(".")].into_iter().any(has_undeclared_data);
+    // Only a folder shows its manifest without the fleet's help.
+    let may_spread = current.iter().any(|it| it.hosts.len() > 1 && !it.is_system())
+        && (!source.is_dir() || has_undeclared_data(source));
     if !may_spread && !has_persistent_folders(current) {
         return Ok(Vec::new());
     }
 
-    let warnings = context.client.preview_push(push.clone()).await?.data_warnings;
+    // The push itself reports a refusal, with better advice.
+    let warnings = unless_refused(context.client.preview_push(push.clone()).await)?.data_warnings;
     warn_and_ask(&warnings).await?;
     Ok(warnings)
 }
@@ -64,22 +66,21 @@ fn has_persistent_folders(services: &[ServiceStatus]) -> bool {
 pub(super) async fn confirm_first_system(
     context: &Context,
     service: &ServiceName,
-    push: &PushRequest,
 ) -> Result<(), Failure> {
     if !service.is_system() {
         return Ok(());
     }
-    let status = context.service_statuses(std::slice::from_ref(service)).await?;
-    if status.iter().flat_map(|it| &it.hosts).all(|it| it.current.is_some()) {
-        return Ok(());
-    }
+    let status = unless_refused(context.client.status(Some(service)).await)?;
+    let hosts = status.system.iter().flat_map(|it| &it.hosts).filter(|host| {
+        host.is_included()
+            && host.current.is_none()
+            && host.system.as_ref().is_some_and(|it| it.kind == "script")
+    });
 
-    // The push itself reports a refusal, with better advice.
-    let hosts = unless_refused(context.client.preview_push(push.clone()).await)?.no_previous_apply;
+    let hosts = join(hosts.map(|it| &it.host));
     if hosts.is_empty() {
         return Ok(());
     }
-    let hosts = join(hosts);
     warn_and_ask(&[format!("no previous bin/apply on {hosts}: a failure there is not undone")])
         .await
 }
@@ -91,7 +92,12 @@ pub(super) async fn confirm_older_commit(
     commit: &str,
     source: &Path,
 ) -> Result<(), Failure> {
-    let folder = if source.is_dir() { source } else { Path::new(".") };
+    let commit = commit.trim_end_matches(Provenance::DIRTY);
+    let folder = match source.parent() {
+        _ if source.is_dir() => source,
+        Some(parent) if source.is_file() && parent.is_dir() => parent,
+        _ => Path::new("."),
+    };
     // Every commit that the checkout has is its own ancestor.
     if !checkout::is_ancestor(folder, commit, commit).await {
         return Ok(());
@@ -101,6 +107,7 @@ pub(super) async fn confirm_older_commit(
         let pushes = in_progress(Some(&service)).filter(|it| !it.is_rollback());
         let pushed = pushes.flat_map(|it| &it.provenance).map(|it| it.git_rev.as_str());
         for newer in pushed.chain([service.git_rev()]) {
+            let newer = newer.trim_end_matches(Provenance::DIRTY);
             if checkout::is_ancestor(folder, commit, newer).await
                 && !checkout::is_ancestor(folder, newer, commit).await
             {

@@ -17,7 +17,7 @@ pub(super) fn earlier_commit(
     };
     let labelled = history.rollouts.iter().filter(is_labelled);
     let builds: Vec<_> = labelled.flat_map(|it| &it.target).map(|it| &it.id).collect();
-    let is_change = matches!(plan.action(), RevertAction::RollBack | RevertAction::Abort);
+    let is_change = plan.action() != RevertAction::Nothing;
     // Any other label may stand for many versions.
     let is_build = |id| is_change && lookup::is_hash(commit) && builds.contains(&id);
     let Some(target) = plan.to.as_ref().map(|it| &it.id).filter(|id| is_build(*id)) else {
@@ -26,8 +26,10 @@ pub(super) fn earlier_commit(
 
     let service = snapshot.status.service(name.as_str()).cloned().unwrap_or_default();
     let completed = history.rollouts.iter().filter(|it| it.exit_code() == Some(0));
-    let releases = completed.flat_map(|it| &it.target).map(|it| &it.id);
-    let earlier = releases.skip_while(|id| *id != target).find(|id| {
+    let releases: Vec<_> = completed.flat_map(|it| &it.target).map(|it| &it.id).collect();
+    // The target has not completed if it is a new build on its way.
+    let position = releases.iter().position(|id| *id == target).unwrap_or(0);
+    let earlier = releases[position..].iter().copied().find(|id| {
         !builds.contains(id)
             && !service.rolled_back.contains(id)
             && service.quarantine.iter().all(|it| it.release != **id)
