@@ -55,7 +55,7 @@ use crate::{
     },
 };
 
-const BODY_LIMIT_BYTES: usize = 64 * 1024 * 1024;
+const BODY_LIMIT_BYTES: usize = 256 * 1024 * 1024;
 
 type Outcome = Result<Bytes, (StatusCode, String)>;
 
