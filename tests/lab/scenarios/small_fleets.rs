@@ -172,7 +172,8 @@ async fn setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
         let setup = format!("h1 {WEB_ARGS} --domain {DOMAIN} {ACME} --install");
         let backup = suggested_command(&user.setup(&setup, 0).await?, "cluster backup")?;
         deploy(user, 1).await?;
-        user.cli(&backup, 0).await?;
+        user.cli(&format!("{} --yes", backup.replace("~/", "")), 0).await?;
+        user.cli("cluster backup --to fleet.backup", 0).await?;
         lose_the_only_log(user).await?;
         let ca = fs::read_to_string(user.home.join(SETUP_DIR).join("ca/ca.crt"))?;
         let rebuild = format!("{setup} --rebuild");
