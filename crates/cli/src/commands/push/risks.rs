@@ -34,12 +34,15 @@ pub(super) async fn confirm_data(
     // Only a folder shows its manifest without the fleet's help.
     let may_spread = current.iter().any(|it| it.hosts.len() > 1 && !it.is_system())
         && (!source.is_dir() || has_undeclared_data(source));
-    if !may_spread && !has_persistent_folders(current) {
+    let has_data = has_persistent_folders(current);
+    if !may_spread && !has_data {
         return Ok(Vec::new());
     }
 
-    // The push itself reports a refusal, with better advice.
-    let warnings = unless_refused(context.client.preview_push(push.clone()).await)?.data_warnings;
+    // The push reports a refusal with better advice, but existing data must not go unchecked.
+    let preview = context.client.preview_push(push.clone()).await;
+    let preview = if has_data { preview? } else { unless_refused(preview)? };
+    let warnings = preview.data_warnings;
     warn_and_ask(&warnings).await?;
     Ok(warnings)
 }
