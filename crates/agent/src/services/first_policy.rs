@@ -1,7 +1,7 @@
 //! Gives a new service the policy in `service.NAME.first_policy`.
 //!
 //! Only voters propose it, because other hosts may not change a policy. The fleet ignores it once
-//! the service has a policy or a release.
+//! the service has a policy or a release, so the first release must wait for it.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -10,16 +10,30 @@ use model::{
     Policy, ServiceName,
     fleet::{Mutation, Operator, Reply, Request, Rights, since},
 };
-use ports::fault::Chain;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::{cluster::link::Link, context::Context, tasks::Periodic};
+use crate::{
+    cluster::link::{Link, LinkError},
+    context::Context,
+    tasks::Periodic,
+};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a first release waits for the fleet level to rise, or for a voter to propose.
+const WAIT_LIMIT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after a refusal. It is long, because each attempt adds a log entry, and the cause may
 /// last for days.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FirstPolicyError {
+    /// The file is unreadable or invalid, or the fleet has refused it.
+    #[error("service.{service}.first_policy: {why}")]
+    Unusable { service: ServiceName, why: String },
+    #[error(transparent)]
+    Link(#[from] LinkError),
+}
 
 /// The task that proposes this host's first policies.
 pub(crate) struct FirstPolicies {
@@ -48,32 +62,28 @@ impl Periodic for FirstPolicies {
             result = result.and(propose(&self.context, &self.link, service).await.map(drop));
         }
         self.has_failed = result.is_err();
-        result
+        result.map_err(|error| error.to_string())
     }
 }
 
-/// Retries until the first policy is applied, or this host has none to propose. The caller must set
-/// a timeout.
-pub(crate) async fn ensure_applied(context: &Context, link: &Link, service: &ServiceName) {
-    while propose(context, link, service).await != Ok(Progress::Done) {
+/// Succeeds once the service has its first policy, or needs none from this host.
+pub(crate) async fn apply(
+    context: &Context,
+    link: &Link,
+    service: &ServiceName,
+) -> Result<(), FirstPolicyError> {
+    let deadline = Instant::now() + WAIT_LIMIT;
+    while propose(context, link, service).await? == Progress::Waiting && Instant::now() < deadline {
         sleep(RETRY_PAUSE).await;
     }
-}
-
-/// Why a service that still takes a first policy cannot get it from this host.
-pub(crate) fn file_error(context: &Context, link: &Link, service: &ServiceName) -> Option<String> {
-    let settings = context.configuration.settings();
-    let file = settings.services.get(service)?.first_policy.as_deref()?;
-    if !link.node().state().borrow().services.get(service)?.accepts_first_policy() {
-        return None;
-    }
-    Some(format!("service.{service}.first_policy: {}", read(file).err()?))
+    Ok(())
 }
 
 #[derive(PartialEq, Eq)]
 enum Progress {
     Done,
-    /// The fleet level is too low. In a new cluster, it rises within moments.
+    /// The fleet level is too low, or this host is no voter. In a new cluster, the policy follows
+    /// within moments.
     Waiting,
 }
 
@@ -81,7 +91,7 @@ async fn propose(
     context: &Context,
     link: &Link,
     service: &ServiceName,
-) -> Result<Progress, String> {
+) -> Result<Progress, FirstPolicyError> {
     let settings = context.configuration.settings();
     let Some(file) = settings.services.get(service).and_then(|it| it.first_policy.as_deref())
     else {
@@ -90,17 +100,19 @@ async fn propose(
     let fleet = link.node().state().borrow().clone();
     let is_new =
         fleet.services.get(service).is_some_and(model::fleet::Service::accepts_first_policy);
-    if !is_new || !link.voter_hosts().contains(link.host()) {
+    if !is_new {
         return Ok(Progress::Done);
     }
-    if fleet.level < since::FIRST_POLICIES {
-        return Ok(Progress::Waiting);
-    }
-    let failed = |why: String| format!("service.{service}.first_policy: {why}");
-    let policy = read(file).map_err(failed)?;
+
+    let unusable = |why: String| FirstPolicyError::Unusable { service: service.clone(), why };
+    let policy = read(file).map_err(unusable)?;
     if policy == Policy::default() {
         return Ok(Progress::Done);
     }
+    if fleet.level < since::FIRST_POLICIES || !link.voter_hosts().contains(link.host()) {
+        return Ok(Progress::Waiting);
+    }
+
     let by =
         Operator { rights: Rights::ALL, ..Operator::new(link.host().as_str(), "first_policy") };
     let mutation = Mutation::Request {
@@ -108,10 +120,9 @@ async fn propose(
         by,
         request: Request::SetFirstPolicy { policy },
     };
-    match link.propose(mutation, PROPOSAL_TIMEOUT).await {
-        Ok((_, Reply::Refused(refusal))) => Err(failed(refusal.to_string())),
-        Ok(_) => Ok(Progress::Done),
-        Err(error) => Err(failed(Chain(&error).to_string())),
+    match link.propose(mutation, PROPOSAL_TIMEOUT).await? {
+        (_, Reply::Refused(refusal)) => Err(unusable(refusal.to_string())),
+        _ => Ok(Progress::Done),
     }
 }
 

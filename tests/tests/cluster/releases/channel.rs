@@ -273,7 +273,7 @@ async fn watch_reports_the_channel_releases_result() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn channel_waits_for_an_unreadable_first_policy() -> Result<()> {
+async fn first_release_waits_for_a_usable_first_policy() -> Result<()> {
     let server = WebServer::start().await?;
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("web.toml");
@@ -282,12 +282,23 @@ async fn channel_waits_for_an_unreadable_first_policy() -> Result<()> {
         server.url()
     );
     let mut fixture = TestFleet::with_service_config(1, &config).await?;
-    server.set_body(&fixture.release(&Recipe::good("release-1"))?);
+    let release = fixture.release(&Recipe::good("release-1"))?;
+    server.set_body(&release);
     fixture.fleet.start_all()?;
-    let is_waiting = |status: &v1::StatusResponse| {
-        channel(status).is_some_and(|it| it.trouble().contains("first_policy"))
-    };
-    fixture.wait_at(0, "the channel names the file", is_waiting).await?;
+
+    // First the file is missing. Then it is valid, but the fleet refuses it.
+    for (policy, cause) in [(None, "web.toml"), (Some("schema_of = 'absent'"), "absent")] {
+        if let Some(policy) = policy {
+            std::fs::write(&file, policy)?;
+        }
+        let is_waiting = |status: &v1::StatusResponse| {
+            channel(status).is_some_and(|it| it.trouble().contains(cause))
+        };
+        fixture.wait_at(0, "the channel names the cause", is_waiting).await?;
+        for flag in ["--dry-run", "--wait"] {
+            expect_exit(&fixture, &[], 0, &format!("push {release} {flag}"), (5, cause)).await?;
+        }
+    }
 
     std::fs::write(&file, "soak = '123ms'")?;
     wait_for_rollout(&mut fixture, 1).await?;

@@ -5,8 +5,11 @@ use api::{Exit, refusal};
 use model::{Policy, ServiceName, fleet::Rights, policy::DEFAULTS};
 use tonic::{Code, Status};
 
-use super::dispatch::Dispatcher;
-use crate::leader::gates;
+use super::{dispatch::Dispatcher, refusals, staleness::stale};
+use crate::{
+    leader::gates,
+    services::first_policy::{self, FirstPolicyError},
+};
 
 impl Dispatcher {
     /// Refuses a policy whose gates cannot work with this host's configuration. Also refuses a
@@ -41,11 +44,30 @@ impl Dispatcher {
     }
 
     pub(super) async fn check_pushed_policy(&self, push: &api::Push) -> Result<(), Status> {
-        let Some(policy) = &push.policy else { return Ok(()) };
         for service in push.services() {
-            self.check_policy(service, policy, push.by.rights).await?;
+            match &push.policy {
+                Some(policy) => self.check_policy(service, policy, push.by.rights).await?,
+                None => self.await_first_policy(service).await?,
+            }
         }
         Ok(())
+    }
+
+    /// A release that came first would discard the policy, with its gates.
+    async fn await_first_policy(&self, service: &ServiceName) -> Result<(), Status> {
+        let membership = self.membership()?;
+        match Box::pin(first_policy::apply(self.context(), &membership.link, service)).await {
+            Ok(()) => Ok(()),
+            Err(FirstPolicyError::Link(error)) => {
+                Err(refusals::no_quorum(&error.to_string(), &stale(&membership).await))
+            }
+            Err(error) => {
+                let hint = format!(
+                    "correct that file on the hosts, or set a policy first: `deployinator policy set FILE --service {service}`"
+                );
+                Err(refusal::rejected(error.to_string(), Some(&hint)))
+            }
+        }
     }
 
     async fn stored_policy(&self, service: &ServiceName) -> Result<Option<Policy>, Status> {

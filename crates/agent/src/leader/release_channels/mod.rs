@@ -113,16 +113,12 @@ pub(super) async fn run(
                 let follow = async move |task| {
                     // Apply the service's initial policy first: it no longer applies once the
                     // channel has pushed a release.
-                    while let Some(why) = first_policy::file_error(&own_context, &link, &service) {
-                        leadership.set_channel_error(&service, Some(why));
-                        sleep(MIN_SCAN_INTERVAL).await;
+                    while let Err(error) = first_policy::apply(&own_context, &link, &service).await
+                    {
+                        leadership.set_channel_error(&service, Some(error.to_string()));
+                        sleep(poll).await;
                     }
                     leadership.set_channel_error(&service, None);
-                    let _ = timeout(
-                        ENROLMENT_TIMEOUT,
-                        first_policy::ensure_applied(&own_context, &link, &service),
-                    )
-                    .await;
                     poller.run(task).await;
                 };
                 (url, poll, tasks.spawn(context.tasks.run(name, follow)))
