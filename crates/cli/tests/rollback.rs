@@ -164,3 +164,29 @@ async fn rollback_lists_job_changes() {
     assert_contains(&rollback(&agent, &["--dry-run"]).await, &["job mail of web: removed"]);
     assert_contains(&rollback(&agent, &[]).await, &["job mail of web: removed"]);
 }
+
+#[tokio::test]
+async fn rollback_from_a_commit_is_planned_again_after_a_race() {
+    let other_commit = |rollout| Rollout { provenance: None, ..rollout };
+    let mut busy = v1::StatusResponse { fleet_level: 3, ..fleet::status() };
+    busy.services[0].active = Some(other_commit(fleet::rollout()));
+    let mut idle = busy.clone();
+    idle.services[0].active = None;
+    let agent = agent(None).await;
+    {
+        let mut script = agent.script();
+        // dir-1110 and dir-1111 are builds of one commit.
+        script.history.rollouts = vec![
+            completed(30, "dir-1111"),
+            completed(20, "dir-1110"),
+            other_commit(completed(10, "dir-0000")),
+        ];
+        script.statuses = [idle.clone(), idle].into();
+        script.status = Some(Ok(busy));
+        script.push = Some(Err(refusal::rejected("a rollout has started", None)));
+    }
+
+    let output = rollback(&agent, &["--from", "1a2b3c4"]).await;
+    assert!(output.out.contains("changed in the meantime"), "{}{}", output.out, output.err);
+    assert_eq!(requests(&agent), (vec!["dir-0000".to_owned()], 0), "{}", output.out);
+}

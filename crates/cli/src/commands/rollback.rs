@@ -142,6 +142,10 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
             request.from =
                 Some(snapshot.release_to_leave(&request).ok_or_else(|| failure.clone())?);
         }
+        // The target that skips the commit's other builds was chosen for the old state.
+        if commit.is_some() {
+            request.to = None;
+        }
         snapshot = snapshot.after_race(context, services, failure, is_plain).await?;
         context.printer.progress(&format!("{} changed in the meantime", services[0]));
     }
