@@ -12,7 +12,7 @@ use tokio::io::AsyncWriteExt as _;
 use crate::support::{
     command, fleet,
     operators::{agent, agent_with_statuses, assert_contains, operations},
-    run, wait_for_exit,
+    run, start, wait_for_exit,
 };
 
 /// A status with the services `web` and `api`.
@@ -218,4 +218,19 @@ async fn push_asks_before_it_sends_credentials() {
         };
         assert_eq!(output.out.contains("not confirmed"), asks, "{}", output.out);
     }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn recovery_fails_if_the_new_cluster_stays_silent() {
+    let agent = FakeAgent::start(Script {
+        cluster: Some(Ok(fleet::cluster())),
+        recovery: Some(Ok(fleet::recovery())),
+        ..Script::default()
+    })
+    .await;
+    let arguments = ["cluster", "recover", "--lost", "h2", "h3", "--reason", "burned", "--yes"];
+    let output = start(&[&agent], &arguments).wait_with_output().await.unwrap();
+    assert_eq!(output.status.code(), Some(75));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("does not answer yet"));
 }

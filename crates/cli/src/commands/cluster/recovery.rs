@@ -137,7 +137,7 @@ pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, 
     let recovery = context.client.recover(request(false), backup.as_deref()).await?;
     let is_ready = wait_until_ready(context, &recovery).await;
     context.printer.recovery(&RecoveryResult { recovery, responding: is_ready });
-    Ok(0)
+    Ok(if is_ready { 0 } else { Exit::GaveUp.code() })
 }
 
 fn risk(preview: &ClusterRecoverResponse, names: &str) -> String {
