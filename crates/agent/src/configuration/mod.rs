@@ -14,7 +14,7 @@ use std::{
 
 use config::{Files, Instance, Inventory, Settings, is_reloadable};
 use tokio::sync::watch;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 /// Values by dotted key name.
 pub(crate) type Keys = BTreeMap<String, String>;
@@ -145,6 +145,9 @@ impl Configuration {
         match self.on_disk() {
             (_, Some(problem)) => error!("keeping the old settings: the configuration {problem}"),
             (version, None) => {
+                for warning in config::token_warnings(&version.settings.people) {
+                    warn!("{warning}");
+                }
                 self.0.loaded.send_replace(version);
                 info!("the configuration was reloaded");
             }
