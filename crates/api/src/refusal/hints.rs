@@ -153,7 +153,9 @@ fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
         Rejection::RollbackNeedsDowntime { .. } => {
             "choose another release with --to, or push this one".into()
         }
-        Rejection::RollbacksDiffer { .. } => "name one release for all with --to RELEASE".into(),
+        Rejection::RollbacksDiffer { services, .. } => {
+            format!("name one release for all with --to RELEASE, or {}", separately(services))
+        }
         Rejection::SeparateDatabases { services } => separately(services),
         Rejection::OperatorRequired { .. } => {
             "nothing was changed; ask an operator, or check your role: `deployinator whoami`".into()

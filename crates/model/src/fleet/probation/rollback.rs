@@ -164,7 +164,7 @@ impl View<'_> {
 }
 
 /// The failing service's proven release or, if it has none, its previous one. Drops the services
-/// that a skipped release has added.
+/// that a skipped or failed release has added.
 fn choose_target<'a>(
     services: &mut Vec<(&'a ServiceName, &'a Service)>,
     failing: &ServiceName,
@@ -173,9 +173,9 @@ fn choose_target<'a>(
         services.iter().find(|(name, _)| *name == failing).ok_or(Refusal::NothingBefore)?;
     let previous = service.default_target()?;
     let target = service.proven_release().unwrap_or(previous);
-    if target != previous {
-        services.retain(|(_, it)| it.proven_release().is_some() || it.is_behind(target));
-    }
+    services.retain(|(name, it)| {
+        *name == failing || it.proven_release().is_some() || it.is_behind(target)
+    });
 
     // No service may go further back than it would alone.
     let destinations = services.iter().map(|(name, service)| {

@@ -98,6 +98,18 @@ fn service_that_already_had_the_release_keeps_it() {
 }
 
 #[test]
+fn service_that_a_failed_push_has_added_does_not_prevent_the_next_rollback() {
+    let mut fixture = with_probation(|_| ());
+    fixture.enrol(4, "mailer", false);
+    fixture.submit("mailer", set_policy(|it| it.probation = Duration::from_secs(300)));
+    for release in ["c", "d"] {
+        report_symptom(&mut fixture, &[1, 2], None);
+        fixture.submit(WEB, push_with(plain_release(release), &["mailer"], false));
+        assert_eq!(crash(&mut fixture, &[1, 2]), "h1 b, h2 b", "after {release}");
+    }
+}
+
+#[test]
 fn only_the_second_plain_rollback_goes_further() {
     for first in [Request::Revert(rollback()), Request::Rollback] {
         let mut fixture = on_probation();
