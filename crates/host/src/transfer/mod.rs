@@ -17,7 +17,7 @@ mod unpack;
 pub(crate) use self::restore::{finish_swaps, restored_folder};
 pub use self::{
     folder::{Folder, distinct, folders_with_partners},
-    pack::{END_MARKER, measure, pack},
+    pack::{END_MARKER, Omissions, measure, pack},
     restore::Restore,
 };
 

@@ -16,7 +16,7 @@ use std::{
             fs::{FileExt as _, MetadataExt as _},
         },
     },
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use ports::supervisor::Container;
@@ -36,18 +36,28 @@ const MAX_DEPTH: usize = 512;
 /// Later holes of a sparse file are written as zeros.
 const MAX_EXTENTS: usize = 10_000;
 const BUFFER_BYTES: usize = 256 << 10;
+const MAX_REPORTED_LINKS: usize = 10;
 
-/// Writes the existing folders without the [`END_MARKER`]. Returns the number of sockets, FIFOs and
-/// devices that it left out.
-pub fn pack(folders: &[Folder], comment: &str, output: &mut dyn Write) -> io::Result<u64> {
+/// What an archive lacks.
+#[derive(Debug, Default)]
+pub struct Omissions {
+    /// The number of sockets, FIFOs and devices.
+    pub special_files: u64,
+    /// The first few links that lead out of their folder, as `NAME -> TARGET`.
+    pub outside_links: Vec<String>,
+}
+
+/// Writes the existing folders without the [`END_MARKER`].
+pub fn pack(folders: &[Folder], comment: &str, output: &mut dyn Write) -> io::Result<Omissions> {
+    let buffer = vec![0; BUFFER_BYTES];
     let mut packer =
-        Packer { output, buffer: vec![0; BUFFER_BYTES], linked: HashMap::new(), skipped: 0 };
+        Packer { output, buffer, linked: HashMap::new(), omissions: Omissions::default() };
     packer.write_comment(comment)?;
     for folder in distinct(folders).into_iter().filter(|it| it.exists()) {
         packer.linked.clear();
         walk(folder, &mut |name, handle, metadata| packer.append(folder, name, handle, metadata))?;
     }
-    Ok(packer.skipped)
+    Ok(packer.omissions)
 }
 
 /// The folder's approximate size in an archive.
@@ -108,7 +118,7 @@ struct Packer<'a> {
     buffer: Vec<u8>,
     /// The first name of each file with hard links. The time tells a reused inode apart.
     linked: HashMap<(u64, u64, std::time::SystemTime), PathBuf>,
-    skipped: u64,
+    omissions: Omissions,
 }
 
 impl Packer<'_> {
@@ -150,9 +160,14 @@ impl Packer<'_> {
             self.write_header(header, EntryType::Directory, &name.join(""), b"")
         } else if metadata.is_symlink() {
             let target = readlinkat(handle, "", Vec::new())?;
+            let path = Path::new(OsStr::from_bytes(target.as_bytes()));
+            let reported = &mut self.omissions.outside_links;
+            if reported.len() < MAX_REPORTED_LINKS && leads_outside(folder, name, path) {
+                reported.push(format!("{} -> {}", name.display(), path.display()));
+            }
             self.write_header(header, EntryType::Symlink, name, target.as_bytes())
         } else if !metadata.is_file() {
-            self.skipped += 1;
+            self.omissions.special_files += 1;
             Ok(())
         } else if let Some(first) = self.linked.get(&inode).cloned() {
             self.write_header(header, EntryType::Link, name, first.as_os_str().as_bytes())
@@ -238,6 +253,25 @@ impl Packer<'_> {
         self.output
             .write_all(&END_MARKER[..(length.next_multiple_of(BLOCK_BYTES) - length) as usize])
     }
+}
+
+/// Judges by the names alone, because the agent follows none of the service's links.
+fn leads_outside(folder: &Folder, name: &Path, target: &Path) -> bool {
+    if target.is_absolute() {
+        let own_names = [&folder.path, &folder.entry, &folder.sharing_key.1];
+        return !own_names.iter().any(|it| target.starts_with(it));
+    }
+
+    let mut depth = name.iter().count() - folder.archive_name().iter().count() - 1;
+    for part in target.components() {
+        match part {
+            Component::ParentDir if depth == 0 => return true,
+            Component::ParentDir => depth -= 1,
+            Component::Normal(_) => depth += 1,
+            _ => (),
+        }
+    }
+    false
 }
 
 /// The parts of a file that are not holes. The last one ends at `length`, and may be empty.

@@ -334,3 +334,21 @@ fn name_with_a_line_break_is_never_cut() {
     host.restore(&archive("gnu"));
     assert!(host.path(&name).exists());
 }
+
+#[test]
+fn save_names_links_that_lead_out_of_their_folder() {
+    let host = Host::new("new");
+    fs::create_dir(host.path("a/dir")).unwrap();
+    for (target, link) in [
+        (Path::new("/mnt/big"), "a/absolute"),
+        (Path::new("../../mark"), "a/dir/above"),
+        (Path::new("../mark"), "a/dir/relative"),
+        (&host.path("a/mark"), "a/own"),
+    ] {
+        symlink(target, host.path(link)).unwrap();
+    }
+
+    let omissions = pack(&host.folders, "label", &mut io::sink()).unwrap();
+    let expected = ["web/a/absolute -> /mnt/big", "web/a/dir/above -> ../../mark"];
+    assert_eq!(omissions.outside_links, expected);
+}

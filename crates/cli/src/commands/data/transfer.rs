@@ -11,7 +11,7 @@ use super::location::Location;
 use crate::{
     commands::{Context, shared::run_hosts},
     failure::Failure,
-    render::{Printer, ProgressMeter},
+    render::{Printer, ProgressMeter, warn},
 };
 
 pub(super) const QUEUED_CHUNKS: usize = 4;
@@ -72,6 +72,12 @@ impl<'a> Transfer<'a> {
                         let text =
                             format!("sockets, FIFOs and devices left out: {}", result.skipped);
                         self.printer.notice(&text);
+                    }
+                    if !result.outside_links.is_empty() {
+                        warn(&format!(
+                            "the data of {service} on {host} has links that lead out of their folder. Only the links are copied, not their targets: {}",
+                            result.outside_links.join(", ")
+                        ));
                     }
                     self.result = result;
                     return Ok(None);

@@ -12,7 +12,7 @@ use api::{
 };
 use host::{
     driver::World,
-    transfer::{END_MARKER, Folder, Restore, distinct, pack},
+    transfer::{END_MARKER, Folder, Omissions, Restore, distinct, pack},
 };
 use model::{ServiceName, fleet::DataRestore};
 use tokio::runtime::Handle;
@@ -80,7 +80,7 @@ impl Transfer {
         let packed = pack(&self.folders()?, &self.label()?.to_comment(), &mut output);
         // Dropping the writer would wait for a stalled caller again.
         let rest = output.into_parts().1.unwrap_or_default();
-        let skipped = packed?;
+        let Omissions { special_files: skipped, outside_links } = packed?;
         if !request.live {
             claim.check_still_stopped(&stops)?;
         }
@@ -90,7 +90,7 @@ impl Transfer {
             Some(v1::DataStop { service: it.service.to_string(), fence: Some(it.drain?.into()) })
         };
         let stopped = stops.iter().filter_map(to_wire).collect();
-        let done = v1::DataDone { stopped, skipped, kept: Vec::new() };
+        let done = v1::DataDone { stopped, skipped, outside_links, kept: Vec::new() };
         if !request.keep_stopped {
             return Ok(Some(done));
         }
@@ -162,7 +162,7 @@ impl Transfer {
         }
         let kept = restore.commit(|| claim.check_still_stopped(&stops))?;
         let kept = kept.iter().map(|path| path.display().to_string()).collect();
-        Ok(Some(v1::DataDone { kept, skipped, stopped: Vec::new() }))
+        Ok(Some(v1::DataDone { kept, skipped, ..v1::DataDone::default() }))
     }
 
     /// Waits for jobs before the drain too, so that the service is not down meanwhile.
