@@ -169,6 +169,7 @@ impl Folders<'_> {
         };
         self.data()
             .obstacle(&definition.persistent)
+            .or_else(|| self.data().broken_link(self.state, &definition.persistent))
             .or_else(shared)
             .or_else(|| self.ownership_obstacle(definition))
     }

@@ -212,3 +212,18 @@ fn a_rollback_moves_a_writable_folder_out_of_its_mirror() {
     remove_tree(&fixture.dir.path().join(MIRRORS)).unwrap();
     assert!(stored.join("before").exists() && stored.join("after").exists());
 }
+
+#[test]
+fn service_does_not_start_without_its_linked_disk() {
+    let fixture = Fixture::new();
+    let release = fixture.release("one", &["app.rb"], "[]", "['storage']");
+    let disk = fixture.dir.path().join("disk");
+    let data = fixture.dir.path().join("data/web");
+    fs::create_dir_all(&data).unwrap();
+    symlink(&disk, data.join("storage")).unwrap();
+
+    let error = fixture.mirror("web", &release).unwrap_err();
+    assert!(error.to_string().contains("mount its disk"), "{error}");
+    fs::create_dir(disk).unwrap();
+    fixture.mirror("web", &release).unwrap();
+}
