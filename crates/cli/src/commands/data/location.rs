@@ -235,7 +235,9 @@ impl Location {
             let is_staged = own.zip(completed).is_some_and(|(own, it)| own.staged.contains(&it.id));
             if service.is_some_and(|it| it.stopped.is_some()) {
                 warn(&format!("{name} stays stopped until `deployinator start {name}`"));
-            } else if drain.is_some() && self.drained.contains(&name.to_string()) {
+            } else if drain.is_some_and(|by| {
+                self.drained.contains(&name.to_string()) || by.name != Operator::DATA_TRANSFER
+            }) {
                 warn(&format!(
                     "{host} stays drained until `deployinator hosts admit {host} --service {name}`"
                 ));
