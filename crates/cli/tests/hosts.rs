@@ -3,7 +3,7 @@
 use api::{
     Operation,
     fake::{FakeAgent, Script},
-    v1::{Availability, HostPhase, HostStatus},
+    v1::{Availability, HostPhase, HostStatus, Removal},
 };
 
 use crate::support::{
@@ -148,5 +148,24 @@ async fn return_to_service_prints_no_stale_reason() {
         let output = run(&[&agent_with_statuses(statuses.clone()).await], input).await;
         assert_contains(&output, &["to receive the request", "the probe fails", "is in service"]);
         assert!(!output.out.contains("maintenance"), "{}", output.out);
+    }
+}
+
+#[tokio::test]
+async fn removal_of_a_host_names_the_data_of_removed_services() {
+    let mut status = fleet::status();
+    status.removals.push(Removal {
+        service: "blog".into(),
+        host: "h2".into(),
+        done: true,
+        kept: vec!["/data/blog".into()],
+        ..Removal::default()
+    });
+    let agent = agent().await;
+    agent.script().status = Some(Ok(status));
+
+    for (host, has_data) in [("h2", true), ("h3", false)] {
+        let output = run(&[&agent], &["hosts", "remove", host, "--reason", "old", "--yes"]).await;
+        assert_eq!(output.err.contains("/data/blog"), has_data, "{}", output.err);
     }
 }

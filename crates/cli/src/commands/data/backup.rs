@@ -93,6 +93,7 @@ async fn check_and_announce(
     let Snapshot { state, status, .. } = Snapshot::take(context).await?;
     fleet_level::check_at_least(since::DATA_RESTORES, &status, "--folder")?;
 
+    host_data::warn_of_removed_services(&status, |_, _| true);
     let mut stopped = Vec::new();
     let mut bytes = 0;
     for part in parts::list(context, &state, &status).await? {

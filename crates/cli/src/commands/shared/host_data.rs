@@ -5,7 +5,8 @@ use std::time::Duration;
 use api::{
     Client, Exit,
     v1::{
-        DataTarget, HostStatus, ListDataRequest, ListDataResponse, ServiceStatus, StatusResponse,
+        DataTarget, HostStatus, ListDataRequest, ListDataResponse, Removal, ServiceStatus,
+        StatusResponse,
     },
 };
 use model::fleet::since;
@@ -40,6 +41,7 @@ pub(crate) async fn warn_of_only_copies(
     status: &StatusResponse,
     leaves: impl Fn(&str, &str) -> bool,
 ) {
+    warn_of_removed_services(status, &leaves);
     if status.fleet_level < since::DATA_HOSTS {
         return;
     }
@@ -100,6 +102,21 @@ pub(crate) fn warn_of_unused(service: &str, host: &str, listing: &ListDataRespon
             "only {host} has this data from earlier releases of {service}: {}. No save or move includes it, so copy what you need",
             join(&listing.unused)
         ));
+    }
+}
+
+/// `matches` takes a service and a host.
+pub(crate) fn warn_of_removed_services(
+    status: &StatusResponse,
+    matches: impl Fn(&str, &str) -> bool,
+) {
+    for Removal { service, host, kept, .. } in &status.removals {
+        if !kept.is_empty() && matches(service, host) {
+            warn(&format!(
+                "only {host} has this data of the removed service {service}: {}. No save or move includes it, so copy what you need",
+                join(kept)
+            ));
+        }
     }
 }
 
