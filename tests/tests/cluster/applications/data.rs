@@ -213,7 +213,8 @@ async fn other_applications_need_readable_by() -> Result<()> {
         &account(WEB),
     )
     .await?;
-    run_ok(&fixture, &[0], &push_command(&fixture, &["web", "worker"], "storage")?).await?;
+    let push = push_command(&fixture, &["web", "worker"], "storage")?;
+    expect_exit(&fixture, &[], 0, &push, (0, "each gets its own folder storage")).await?;
     run_ok(&fixture, &[0], "run --service web -- install -m 644 /dev/null storage/photo").await?;
     run_ok(&fixture, &[0], "run --service web -- chmod 755 storage/").await?;
     let agent = &fixture.fleet.agents[0];

@@ -275,6 +275,7 @@ pub(crate) async fn check_local(
             if has_site {
                 warnings.extend(definition::grpc_warning(service_settings, &name, &release));
             }
+            warnings.extend(host::sharing::account_warning(&settings, &name, &release));
             warnings.extend(host::sharing::key_change_warning(
                 &settings.agent.state_dir,
                 &name,
