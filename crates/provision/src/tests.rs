@@ -235,6 +235,35 @@ fn recovery_of_a_restored_front_host_converges() {
     });
 }
 
+#[test]
+fn restored_majority_undoes_no_password_unless_the_user_chooses_that() {
+    on_main_stack(async || {
+        let (world, [_, earlier]) = fleet().await;
+        let expected = world.state();
+        // A colleague has set the password, so this machine's copy lacks it too.
+        let h3 = world.machines.borrow()[2].clone();
+        world.restore(&earlier);
+        world.machines.borrow_mut()[2] = h3;
+        let start = world.snapshot();
+
+        for command in ["recover", "setup", "export"] {
+            let failure = world.command(command).await.unwrap_err();
+            assert!(failure.text.contains("service.web.site.directives"), "{}", failure.text);
+            assert!(failure.next.unwrap().contains("recover --keep h3"));
+            assert!(*world.machines.borrow() == start.machines, "{command}");
+        }
+
+        world.command("recover --keep h3").await.unwrap();
+        world.assert_state(&expected, "keeping h3");
+        assert_eq!(world.command("recover").await.unwrap(), "");
+
+        world.restore(&start);
+        world.command("recover --keep h1").await.unwrap();
+        assert!(!world.state()["h1 loaded web.caddy"].contains("web.directives"));
+        assert_eq!(world.command("recover").await.unwrap(), "");
+    });
+}
+
 /// h1 is lost, and h2 must serve the whole site without it.
 async fn play_loss(world: &Rc<World>, command: &str) {
     world.machines.borrow_mut()[0].is_off = true;

@@ -21,7 +21,7 @@ use crate::{
         FleetRecord, Origin, WITHHELD,
         files::{self, ConfigFiles},
         is_withheld,
-        view::digest,
+        view::{self, digest},
     },
 };
 
@@ -47,6 +47,14 @@ pub(crate) fn spare(session: &Session) -> Result<Option<FleetRecord>, Failure> {
         ));
     }
     Ok(record)
+}
+
+pub(crate) fn save_spare(session: &Session, record: &FleetRecord) -> Result<(), Failure> {
+    let file = session.local.folder.join(SPARE_FILE);
+    if file.exists() && spare(session)?.is_none() {
+        fs::rename(&file, file.with_file_name(DAMAGED_FILE)).map_err(failed("rename", &file))?;
+    }
+    atomicfile::replace(&file, record.encode().as_bytes(), PRIVATE).map_err(failed("write", &file))
 }
 
 impl FleetRecord {
@@ -122,15 +130,63 @@ impl FleetRecord {
             trusted.or(public.iter().min_by_key(|it| it.serial)).cloned().unwrap_or_default();
 
         copies.extend(spare);
+        record.fill_withheld(copies);
+        record
+    }
+
+    fn fill_withheld(&mut self, mut copies: Vec<Self>) {
         let texts = copies.iter_mut().flat_map(Self::all_files).map(|(_, text)| &*text);
         let known: BTreeMap<_, _> =
             texts.map(|text| (format!("{WITHHELD}{}", digest(text)), text)).collect();
-        for (_, text) in record.all_files() {
+        for (_, text) in self.all_files() {
             if let Some(content) = known.get(text) {
                 text.clone_from(content);
             }
         }
-        record
+    }
+
+    /// Finds a newer copy whose changes of roles or directives this record would undo. Most hosts
+    /// may have been restored from snapshots, or that one host may lie. Only the user can tell, by
+    /// naming the host to `keep`. Returns the record that results from such a choice.
+    pub(crate) fn resolve_conflict(
+        &self,
+        hosts: &[&Host],
+        keep: Option<&HostId>,
+    ) -> Result<Option<Self>, Failure> {
+        let members = Vec::from_iter(hosts.iter().copied().filter(|it| !self.is_returning(it)));
+        let copies = members.iter().filter_map(|it| Some((it.name(), it.facts.record.as_ref()?)));
+        let newest = copies.clone().max_by_key(|(_, copy)| copy.serial);
+        let Some((ahead, newer)) = newest.filter(|(_, copy)| copy.serial > self.serial) else {
+            return Ok(None);
+        };
+
+        let mut imported = self.clone();
+        imported.import(&members);
+        let mut undone = view::differences(&imported.copy_for(&ahead), newer);
+        undone.retain(|it| it.grants_access() && newer.has_changed_since(self.serial, it));
+        if undone.is_empty() {
+            return Ok(None);
+        }
+
+        if let Some((_, copy)) = copies.clone().find(|(name, _)| Some(name) == keep) {
+            let mut kept = if copy.serial > self.serial { copy } else { self }.clone();
+            kept.serial = newer.serial.saturating_add(1);
+            kept.fill_withheld(copies.map(|(_, it)| it).chain([self]).cloned().collect());
+            return Ok(Some(kept));
+        }
+
+        let text = format!(
+            "only {ahead} has these changes of roles or directives:\n  {}",
+            view::describe(&undone).join("\n  ")
+        );
+        let mut next = format!(
+            "if the other hosts were restored from snapshots: `deployinator recover --keep {ahead}`"
+        );
+        if let Some((other, _)) = copies.min_by_key(|(_, it)| it.serial).filter(|it| it.0 != ahead)
+        {
+            next += &format!(". If you distrust {ahead}: `deployinator recover --keep {other}`");
+        }
+        Err(Failure::rejected(text, &next))
     }
 }
 
@@ -170,6 +226,7 @@ impl Transaction {
         let mut voters = members.clone();
         voters.retain(|host| session.members.is_err() || session.is_member(&host.name()));
         let mut stored = FleetRecord::choose(spare(session)?, &voters);
+        stored.resolve_conflict(&voters, None)?;
         let chosen = stored.serial;
         for host in voters {
             if let Some(copy) = host.facts.record.as_ref().filter(|it| it.serial > stored.serial) {
@@ -324,13 +381,6 @@ impl Transaction {
             }
             session.expect_claim(&host.ssh, Some(claim.clone()));
         }
-
-        let file = session.local.folder.join(SPARE_FILE);
-        if file.exists() && spare(session)?.is_none() {
-            fs::rename(&file, file.with_file_name(DAMAGED_FILE))
-                .map_err(failed("rename", &file))?;
-        }
-        atomicfile::replace(&file, record.encode().as_bytes(), PRIVATE)
-            .map_err(failed("write", &file))
+        save_spare(session, record)
     }
 }

@@ -40,6 +40,11 @@ pub(crate) struct Difference {
 }
 
 impl Difference {
+    pub(crate) fn grants_access(&self) -> bool {
+        let key = &self.place.0;
+        key.starts_with("people.") || key.starts_with("access.") || key.ends_with(".directives")
+    }
+
     fn id(&self) -> String {
         format!("{}@{}", self.place.0, join(&self.place.1))
     }

@@ -13,7 +13,7 @@ use super::{
     Options, refuse,
     survey::{Survey, Surveyed},
 };
-use crate::{commands::replace_ca, join};
+use crate::{commands::replace_ca, join, record::FleetRecord};
 
 /// The steps run in this order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +21,7 @@ pub enum Step {
     Rebuild { host: HostId, record_date: String },
     ReplaceCa,
     Restore { taken_at: String, has_secrets: bool },
+    KeepRecord(HostId),
     RenewOwn,
     Detach(HostId),
     Certify(HostId),
@@ -47,6 +48,7 @@ impl fmt::Display for Step {
             Self::ReplaceCa => "replace the CA, and make you an admin; everyone else needs a new certificate".into(),
             Self::Restore { taken_at, has_secrets: true } => format!("restore the releases, secrets and data of {taken_at}, and start the services"),
             Self::Restore { taken_at, has_secrets: false } => format!("restore the releases and data of {taken_at}, and start the services; the backup has no secrets"),
+            Self::KeepRecord(host) => format!("continue with the roles and sites that {host} has recorded"),
             Self::RenewOwn => "renew your certificate; for other people's, run `deployinator ca renew` afterwards".into(),
             Self::Detach(host) => format!("stop the agent of {host}; its services keep running"),
             Self::Certify(host) => format!("give {host} a new key and certificate"),
@@ -75,6 +77,8 @@ pub struct Plan {
     pub notes: Vec<String>,
     pub new_ca: Option<replace_ca::Plan>,
     pub(super) ca: Option<String>,
+    /// The record that [`Step::KeepRecord`] saves.
+    pub(super) kept_record: Option<FleetRecord>,
     pub(super) installs_caddy: bool,
     /// The host for the sites that have lost all their front hosts.
     pub(super) spare_front: Option<HostId>,

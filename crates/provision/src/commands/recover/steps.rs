@@ -18,6 +18,7 @@ use crate::{
     Request, Session,
     apply::certificates::{self, replace_key, trust},
     commands::{replace_ca, setup},
+    import::store::save_spare,
     inspect::facts::Host,
     local::{CERTIFICATE_DAYS, RecordedHost, failed},
     options::{Https, Setup},
@@ -77,6 +78,10 @@ pub async fn apply(
     match &plan.new_ca {
         Some(new_ca) => replace_ca::install(session, new_ca).await?,
         None => save_logins(session, plan)?,
+    }
+    // Later steps trust the copy that this machine has written.
+    if let Some(record) = &plan.kept_record {
+        save_spare(session, record)?;
     }
     // Only the grants in the confirmed plan are made.
     let grants = plan.steps.iter().filter_map(|step| match step {

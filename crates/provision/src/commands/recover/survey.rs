@@ -30,6 +30,8 @@ pub(super) struct Survey {
     pub(super) fleet: HostId,
     pub(super) local: crate::local::Record,
     pub(super) record: FleetRecord,
+    /// The host whose copy the user has chosen, because the copies conflict.
+    pub(super) record_from: Option<HostId>,
     /// When this machine last saved the record.
     pub(super) spare_date: Option<String>,
     /// The hosts that SSH reaches.
@@ -223,6 +225,7 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
         fleet: local.fleet.clone(),
         local: local.record.clone(),
         record: FleetRecord::default(),
+        record_from: None,
         spare_date: saved_at.ok().map(|at| humantime::format_rfc3339_seconds(at).to_string()),
         hosts: collect_all(named)?,
         silent: BTreeMap::new(),
@@ -250,11 +253,17 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
         let hosts = survey.hosts.iter().map(|it| &it.host).filter(|it| !it.is_new());
         let trusted =
             hosts.filter(|it| survey.ca.is_none() || !it.is_foreign(survey.ca.as_deref()));
-        survey.record = FleetRecord::choose(own.clone(), &trusted.collect::<Vec<_>>());
+        let trusted: Vec<_> = trusted.collect();
+        let chosen = FleetRecord::choose(own.clone(), &trusted);
+        let resolved = chosen.resolve_conflict(&trusted, args.keep.as_ref());
+        let kept = resolved.as_ref().ok().cloned().flatten();
+        survey.record_from = kept.as_ref().and(args.keep.clone());
+        survey.record = kept.unwrap_or(chosen);
         for known in survey.record.hosts.clone() {
             survey.add(session, &known.name, &known.ssh)?;
         }
         if survey.hosts.len() == inspected {
+            resolved?;
             break;
         }
     }
