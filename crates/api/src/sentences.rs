@@ -168,6 +168,8 @@ impl Notice {
     pub const NO_VISITORS: &str = "gets no visitors";
     /// The prefix of a notice about a host that has missed a change of roles or directives.
     pub const OLD_SETTINGS: &str = "has outdated roles or sites";
+    /// The prefix of a notice about a data host whose disk is from before a migration.
+    pub const UNMIGRATED: &str = "has data from before a migration";
 
     /// Whether this notice makes `status --check` fail.
     #[must_use]
@@ -179,6 +181,7 @@ impl Notice {
             Self::RETURNED,
             Self::NO_VISITORS,
             Self::OLD_SETTINGS,
+            Self::UNMIGRATED,
         ];
         prefixes.iter().any(|prefix| self.text.starts_with(prefix))
     }

@@ -106,6 +106,13 @@ pub(crate) async fn send(
             profile = own_profile(&context, &running_services);
             open_ports.refresh(&running_services);
             profile.notices.extend_from_slice(open_ports.notices());
+            let fleet = link.node().state().borrow().clone();
+            let state = context.state.path();
+            profile.notices.extend(services::missed_migrations::notices(
+                &fleet,
+                link.host(),
+                state,
+            ));
         }
         let report = |(service, it): (&ServiceName, &RunningService)| {
             let mut sighting = it.drainable.sighting.borrow().clone()?;

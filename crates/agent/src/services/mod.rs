@@ -9,6 +9,7 @@ pub(crate) mod host_termination;
 pub(crate) mod jobs;
 pub(crate) mod launch_hook;
 pub(crate) mod logs;
+pub(crate) mod missed_migrations;
 mod outages;
 mod removals;
 mod runner;

@@ -154,6 +154,38 @@ async fn data_host_restored_from_before_the_move_stands_by() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn data_host_restored_from_before_a_migration_fails_the_check() -> Result<()> {
+    let mut fixture = start_exclusive().await?;
+    let migrate = async |fixture: &TestFleet, name: &str| {
+        let root = fixture.dir().join(name);
+        fs::create_dir(&root)?;
+        let service = format!("persistent = ['storage']\ndata = 'exclusive'\n{IDLE}");
+        let manifest =
+            format!("version = 1\nmigrate = ['echo', '{name}']\n[service.web]\n{service}");
+        fs::write(root.join("deployinator.toml"), manifest)?;
+        run_ok(fixture, &[0], &format!("push {} --wait", root.display())).await
+    };
+    let wait_until_healthy = async |fixture: &TestFleet| {
+        let check = async || run_ok(fixture, &[0], "status --check").await.ok();
+        poll_until("the check passes", check).await
+    };
+    migrate(&fixture, "two").await?;
+    run_ok(&fixture, &[0], "data move --to h2 --yes").await?;
+    fixture.copy_disk(1)?;
+    migrate(&fixture, "three").await?;
+    wait_until_healthy(&fixture).await?;
+
+    restore(&mut fixture, 1)?;
+    wait_for_output(&fixture, "status", "has data from before a migration").await?;
+    wait_until_only(&fixture, 1).await?;
+    assert!(run_ok(&fixture, &[0], "status --check").await.is_err());
+
+    migrate(&fixture, "four").await?;
+    wait_until_healthy(&fixture).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn data_host_restored_from_its_earlier_turn_stands_by() -> Result<()> {
     let mut fixture = start_exclusive().await?;
     run_ok(&fixture, &[0], "data move --to h2 --yes").await?;
