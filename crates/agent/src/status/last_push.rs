@@ -114,10 +114,17 @@ pub(super) fn rollback_advice(
         Err(RollbackObstacle::Refused(refusal)) => {
             format!("Push a fix, because a rollback would be refused: {refusal}")
         }
-        Err(risk) => format!(
-            "Note that {risk}. Push a fix, or preview the rollback: `{} --dry-run`",
-            command(push.services())
-        ),
+        Err(risk) => {
+            // A service that this push has added cannot go back.
+            let mut services = push.services().to_vec();
+            services.retain(|name| {
+                fleet.services.get(name).and_then(Service::rollback_target).is_some()
+            });
+            format!(
+                "Note that {risk}. Push a fix, or preview the rollback: `{} --dry-run`",
+                command(&services)
+            )
+        }
     };
     Some(format!("{} deployed this release {} ago. {way_back}", push.id, seconds(age_ms)))
 }

@@ -347,10 +347,16 @@ pub(crate) fn with_earlier_release(
     let has_target = |name: &ServiceName| {
         status.service(name.as_str()).is_some_and(|it| it.rollback_target.is_some())
     };
-    if !services.iter().any(has_target) {
+    // A repeated command must choose the same services, although they have no target left.
+    let can_go_back = services.iter().any(has_target);
+    let has_gone_back = |name: &ServiceName| {
+        !can_go_back && status.service(name.as_str()).is_some_and(|it| !it.rolled_back.is_empty())
+    };
+    if !can_go_back && !services.iter().any(has_gone_back) {
         return services;
     }
-    let (new, others): (Vec<_>, Vec<_>) = services.into_iter().partition(is_new);
+    let (new, others): (Vec<_>, Vec<_>) =
+        services.into_iter().partition(|name| is_new(name) && !has_gone_back(name));
     let target =
         others.iter().find_map(|name| status.service(name.as_str())?.rollback_target.as_ref());
     // In a split application, a service may have gone back already.
