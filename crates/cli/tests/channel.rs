@@ -106,3 +106,30 @@ async fn watch_fails_while_host_runs_quarantined_release() {
         );
     }
 }
+
+#[tokio::test]
+async fn watch_waits_until_hosts_have_left_a_superseded_push() {
+    let ended = |id, release, outcome, code| Rollout {
+        id,
+        target: Some(fleet::release(release)),
+        phase: fleet::ended_phase(outcome, code),
+        ..fleet::failed()
+    };
+    // h4 is drained.
+    for (host, code) in [(0, 75), (3, 0)] {
+        let mut web = idle(None, false);
+        web.hosts.iter_mut().for_each(|it| it.current = Some(fleet::release("dir-1111")));
+        web.hosts[host].current = Some(fleet::release("dir-3333"));
+        let agent = completing_agent(vec![web.clone()]).await;
+        agent.script().status = Some(Ok(status(web)));
+        agent.script().history.rollouts = vec![
+            ended(8, "dir-3333", Outcome::Superseded, 4),
+            ended(7, "dir-1111", Outcome::Completed, 0),
+        ];
+
+        let output =
+            run(&[&agent], &["watch", "web", "--release", "dir-1111", "--timeout", "3s"]).await;
+        assert_eq!(output.code, Some(code), "{}{}", output.out, output.err);
+        assert_eq!(output.err.contains("h1 has not returned"), code == 75, "{}", output.err);
+    }
+}

@@ -124,6 +124,11 @@ fn search<'a>(
     let is_current = !is_rolling_back
         && !service_status.mixed
         && service_status.completed.as_ref().is_some_and(|it| ids.contains(&&it.id));
+    if let Some(host) = newest.and_then(|it| returning_host(service_status, history, it))
+        && is_current
+    {
+        return Ok(Search::NotPushed(format!("{host} has not returned to {query} yet")));
+    }
     match newest {
         Some(rollout) if rollout.exit_code() == Some(0) && !is_current => {
             Err(replaced_error(service_status, history, rollout))
@@ -140,6 +145,26 @@ fn search<'a>(
         }
         _ => Ok(Search::Found(newest)),
     }
+}
+
+/// A host that still runs a later push, which was superseded by one that failed. Such hosts go back
+/// outside any rollout.
+fn returning_host<'a>(
+    service: &'a ServiceStatus,
+    history: &HistoryResponse,
+    deployed: &Rollout,
+) -> Option<&'a str> {
+    let later = history.rollouts.iter().filter(|it| it.id > deployed.id);
+    let superseded = later.filter(|it| it.exit_code() == Some(Exit::Superseded.code()));
+    let mut releases: Vec<_> = superseded.flat_map(|it| &it.target).map(|it| &it.id).collect();
+    releases.retain(|id| {
+        deployed.target.iter().all(|it| it.id != **id)
+            && service.quarantine.iter().all(|it| it.release != **id)
+    });
+
+    let mut hosts = service.hosts.iter().filter(|it| it.is_included() && it.silent_ms.is_none());
+    let host = hosts.find(|it| it.current.as_ref().is_some_and(|it| releases.contains(&&it.id)))?;
+    service.active.is_none().then_some(&host.host)
 }
 
 fn channel_matches(channel: &Channel, query: &str) -> bool {
