@@ -4,6 +4,7 @@
 //! from the host's own copy of the record, so a disk restored from a snapshot undoes nothing. A
 //! host without an older copy keeps all its files.
 
+pub(crate) mod conflict;
 mod report;
 pub(crate) mod store;
 

@@ -259,7 +259,9 @@ fn restored_majority_undoes_no_password_unless_the_user_chooses_that() {
 
         world.restore(&start);
         world.command("recover --keep h1").await.unwrap();
-        assert!(!world.state()["h1 loaded web.caddy"].contains("web.directives"));
+        let state = world.state();
+        assert!(!state["h1 loaded web.caddy"].contains("web.directives"));
+        assert!(!state.values().any(|file| file.contains("viewer")), "{state:#?}");
         assert_eq!(world.command("recover").await.unwrap(), "");
     });
 }

@@ -21,7 +21,7 @@ use crate::{
         FleetRecord, Origin, WITHHELD,
         files::{self, ConfigFiles},
         is_withheld,
-        view::{self, digest},
+        view::digest,
     },
 };
 
@@ -134,7 +134,7 @@ impl FleetRecord {
         record
     }
 
-    fn fill_withheld(&mut self, mut copies: Vec<Self>) {
+    pub(super) fn fill_withheld(&mut self, mut copies: Vec<Self>) {
         let texts = copies.iter_mut().flat_map(Self::all_files).map(|(_, text)| &*text);
         let known: BTreeMap<_, _> =
             texts.map(|text| (format!("{WITHHELD}{}", digest(text)), text)).collect();
@@ -143,50 +143,6 @@ impl FleetRecord {
                 text.clone_from(content);
             }
         }
-    }
-
-    /// Finds a newer copy whose changes of roles or directives this record would undo. Most hosts
-    /// may have been restored from snapshots, or that one host may lie. Only the user can tell, by
-    /// naming the host to `keep`. Returns the record that results from such a choice.
-    pub(crate) fn resolve_conflict(
-        &self,
-        hosts: &[&Host],
-        keep: Option<&HostId>,
-    ) -> Result<Option<Self>, Failure> {
-        let members = Vec::from_iter(hosts.iter().copied().filter(|it| !self.is_returning(it)));
-        let copies = members.iter().filter_map(|it| Some((it.name(), it.facts.record.as_ref()?)));
-        let newest = copies.clone().max_by_key(|(_, copy)| copy.serial);
-        let Some((ahead, newer)) = newest.filter(|(_, copy)| copy.serial > self.serial) else {
-            return Ok(None);
-        };
-
-        let mut imported = self.clone();
-        imported.import(&members);
-        let mut undone = view::differences(&imported.copy_for(&ahead), newer);
-        undone.retain(|it| it.grants_access() && newer.has_changed_since(self.serial, it));
-        if undone.is_empty() {
-            return Ok(None);
-        }
-
-        if let Some((_, copy)) = copies.clone().find(|(name, _)| Some(name) == keep) {
-            let mut kept = if copy.serial > self.serial { copy } else { self }.clone();
-            kept.serial = newer.serial.saturating_add(1);
-            kept.fill_withheld(copies.map(|(_, it)| it).chain([self]).cloned().collect());
-            return Ok(Some(kept));
-        }
-
-        let text = format!(
-            "only {ahead} has these changes of roles or directives:\n  {}",
-            view::describe(&undone).join("\n  ")
-        );
-        let mut next = format!(
-            "if the other hosts were restored from snapshots: `deployinator recover --keep {ahead}`"
-        );
-        if let Some((other, _)) = copies.min_by_key(|(_, it)| it.serial).filter(|it| it.0 != ahead)
-        {
-            next += &format!(". If you distrust {ahead}: `deployinator recover --keep {other}`");
-        }
-        Err(Failure::rejected(text, &next))
     }
 }
 

@@ -68,8 +68,10 @@ impl Plan {
         let view = reference.agent.view.clone().unwrap_or_default();
         let mut plan = Self { ca: survey.ca.clone(), ..Self::default() };
         plan.steps.extend(replaces_ca.then_some(Step::ReplaceCa));
-        if let Some(host) = &survey.record_from {
-            plan.steps.insert(Step::KeepRecord(host.clone()));
+        if let Some(resolution) = &survey.resolution {
+            plan.steps.insert(Step::KeepRecord(resolution.host.clone()));
+            plan.notes
+                .extend(resolution.changes.iter().map(|it| format!("the record changes: {it}")));
             plan.kept_record = Some(survey.record.clone());
         }
         if let Some(stale) = &view.stale {

@@ -17,6 +17,7 @@ use crate::{
     Request, Session,
     apply::certificates,
     collect_all,
+    import::conflict::Resolution,
     import::store::{SPARE_FILE, spare},
     inspect::facts::{Host, decode_hex},
     options::Destination,
@@ -30,8 +31,8 @@ pub(super) struct Survey {
     pub(super) fleet: HostId,
     pub(super) local: crate::local::Record,
     pub(super) record: FleetRecord,
-    /// The host whose copy the user has chosen, because the copies conflict.
-    pub(super) record_from: Option<HostId>,
+    /// Set if the user has chosen between conflicting copies of the record.
+    pub(super) resolution: Option<Resolution>,
     /// When this machine last saved the record.
     pub(super) spare_date: Option<String>,
     /// The hosts that SSH reaches.
@@ -225,7 +226,7 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
         fleet: local.fleet.clone(),
         local: local.record.clone(),
         record: FleetRecord::default(),
-        record_from: None,
+        resolution: None,
         spare_date: saved_at.ok().map(|at| humantime::format_rfc3339_seconds(at).to_string()),
         hosts: collect_all(named)?,
         silent: BTreeMap::new(),
@@ -256,9 +257,8 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
         let trusted: Vec<_> = trusted.collect();
         let chosen = FleetRecord::choose(own.clone(), &trusted);
         let resolved = chosen.resolve_conflict(&trusted, args.keep.as_ref());
-        let kept = resolved.as_ref().ok().cloned().flatten();
-        survey.record_from = kept.as_ref().and(args.keep.clone());
-        survey.record = kept.unwrap_or(chosen);
+        survey.resolution = resolved.as_ref().ok().cloned().flatten();
+        survey.record = survey.resolution.as_ref().map_or(chosen, |it| it.record.clone());
         for known in survey.record.hosts.clone() {
             survey.add(session, &known.name, &known.ssh)?;
         }

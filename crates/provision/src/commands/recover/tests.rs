@@ -81,7 +81,7 @@ fn fleet(size: u8) -> Survey {
         fleet: "prod".parse().unwrap(),
         local,
         record,
-        record_from: None,
+        resolution: None,
         spare_date: Some("today".into()),
         hosts,
         silent: BTreeMap::new(),
