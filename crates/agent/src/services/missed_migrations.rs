@@ -7,8 +7,9 @@ use std::path::Path;
 use api::v1::Notice;
 use host::ledger;
 use model::{
-    HostId, ReleaseId, ServiceName,
+    HostId, ReleaseId, Revision, ServiceName,
     fleet::{Fleet, MigrationState},
+    host::Ledger,
 };
 
 /// `status` prints each notice after the host's name.
@@ -16,7 +17,7 @@ pub(crate) fn notices(fleet: &Fleet, host: &HostId, state: &Path) -> Vec<String>
     let notice = |name| {
         let release = missed_release(fleet, host, state, name)?;
         Some(format!(
-            "{}, as after a restore from a snapshot. If the folders of {name} have its database, {release} runs on an old schema: push a new release, which migrates it",
+            "{}, as after a restore from a snapshot. If the folders of {name} have its database, {release} runs on an old schema: push a new release that has the migration",
             Notice::UNMIGRATED
         ))
     };
@@ -32,24 +33,23 @@ fn missed_release<'a>(
 ) -> Option<&'a ReleaseId> {
     let service = fleet.services.get(name).filter(|it| it.data_host() == Some(host))?;
     let release = service.last_completed()?;
-    let partners = &service.database().partners;
-    let runs_only_here = |partner| {
-        fleet.services.get(partner).is_some_and(|it| it.data_host() == Some(host))
-            || fleet.hosts_declaring(partner).all(|(other, _)| other == host)
-    };
-    if service.migration(release, host) != MigrationState::Succeeded
-        || !partners.iter().all(runs_only_here)
-    {
+    if service.migration(release, host) != MigrationState::Succeeded {
         return None;
     }
+    let ended = service.migrations().get(&release.id)?.ended;
 
-    let mut rollouts = service.rollouts().values();
-    let push = rollouts.find(|it| it.target.as_ref().is_some_and(|to| to.id == release.id))?;
-    let load = |name| ledger::load(&ledger::service_dir(state, name)).ok();
-    // Data that arrived after the push has brought its schema along.
-    let mut newest = load(name)?.data_receipt?.since.revision;
-    for name in partners.iter().chain([name]) {
-        newest = load(name)?.migration.map_or(newest, |it| newest.max(it.fence.revision));
-    }
-    (newest.0 < push.id.0).then_some(&release.id)
+    // The log does not say which partner ran the migration.
+    let lacks_it = |name| {
+        let ledger = ledger::load(&ledger::service_dir(state, name)).ok();
+        fleet.services.get(name).is_some_and(|it| it.data_host() == Some(host))
+            && ledger.is_some_and(|it| has_missed(&it, &release.id, ended))
+    };
+    service.database().partners.iter().chain([name]).all(lacks_it).then_some(&release.id)
+}
+
+fn has_missed(ledger: &Ledger, release: &ReleaseId, ended: Revision) -> bool {
+    // Data that arrived later has brought its schema along.
+    let had_data = ledger.data_receipt.is_some_and(|it| it.since.revision < ended);
+    let mut migrations = ledger.migrated_before.iter().cloned().chain(ledger.migrated());
+    had_data && migrations.all(|(fence, it)| fence.revision < ended && it.id != *release)
 }
