@@ -24,7 +24,7 @@ const WAIT_LIMIT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after a refusal. It is long, because each attempt adds a log entry, and the cause may
 /// last for days.
-const REFUSED_PAUSE: Duration = Duration::from_secs(30);
+pub(crate) const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FirstPolicyError {
@@ -73,8 +73,15 @@ pub(crate) async fn apply(
     service: &ServiceName,
 ) -> Result<(), FirstPolicyError> {
     let deadline = Instant::now() + WAIT_LIMIT;
-    while propose(context, link, service).await? == Progress::Waiting && Instant::now() < deadline {
-        sleep(RETRY_PAUSE).await;
+    while propose(context, link, service).await? == Progress::Waiting {
+        if Instant::now() < deadline {
+            sleep(RETRY_PAUSE).await;
+        } else if link.node().state().borrow().level < since::FIRST_POLICIES {
+            break;
+        } else {
+            let why = "no voter has applied it; see the voters' logs".into();
+            return Err(FirstPolicyError::Unusable { service: service.clone(), why });
+        }
     }
     Ok(())
 }

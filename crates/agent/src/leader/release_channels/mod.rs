@@ -116,7 +116,7 @@ pub(super) async fn run(
                     while let Err(error) = first_policy::apply(&own_context, &link, &service).await
                     {
                         leadership.set_channel_error(&service, Some(error.to_string()));
-                        sleep(poll).await;
+                        sleep(poll.min(first_policy::REFUSED_PAUSE)).await;
                     }
                     leadership.set_channel_error(&service, None);
                     poller.run(task).await;
