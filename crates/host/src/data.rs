@@ -120,6 +120,7 @@ impl<'a> Data<'a> {
     /// Why a folder that an operator has linked to another disk is unusable.
     pub(crate) fn broken_link(&self, state: &Path, names: &[PathBuf]) -> Option<String> {
         names.iter().map(|name| self.locate(names, name)).find_map(|path| {
+            let path = link_to_other_service(state, &path).unwrap_or(path);
             let target = path.read_link().ok()?;
             let is_missing = path.try_exists().is_ok_and(|exists| !exists);
             (is_missing && link_to_other_service(state, &path).is_none()).then(|| {

@@ -38,7 +38,7 @@ const MAX_EXTENTS: usize = 10_000;
 const BUFFER_BYTES: usize = 256 << 10;
 const MAX_REPORTED_LINKS: usize = 10;
 
-/// What an archive lacks.
+/// The entries that an archive leaves out.
 #[derive(Debug, Default)]
 pub struct Omissions {
     /// The number of sockets, FIFOs and devices.
