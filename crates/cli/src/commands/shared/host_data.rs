@@ -111,6 +111,7 @@ pub(crate) fn warn_of_removed_services(
     matches: impl Fn(&str, &str) -> bool,
 ) {
     for Removal { service, host, kept, .. } in &status.removals {
+        let kept: Vec<_> = kept.iter().filter(|it| !it.contains(" (used by ")).collect();
         if !kept.is_empty() && matches(service, host) {
             warn(&format!(
                 "only {host} has this data of the removed service {service}: {}. No save or move includes it, so copy what you need",
