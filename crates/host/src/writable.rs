@@ -29,6 +29,7 @@ use config::Definition;
 use model::{Release, ReleaseId, ServiceName};
 use ports::supervisor::Account;
 
+pub(crate) use self::image::target_of;
 use crate::{
     data::Data,
     images::{Image, Images},
@@ -155,7 +156,7 @@ impl Folders<'_> {
         definition: &Definition,
     ) -> io::Result<()> {
         if let Some(image) = self.image {
-            let target = image::target_of(image, folder)?;
+            let target = target_of(image, folder)?;
             return self.fill_from_image(draft, (image, &target), definition, 0o3777);
         }
         copy_subfolders(root, folder, draft)?;

@@ -83,6 +83,28 @@ async fn restored_folder_is_shared_and_has_the_images_owner() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn save_does_not_overlook_a_mount_of_the_host() -> Result<()> {
+    let fixture = TestFleet::headless(1, "")?;
+    let disk = world_writable_dir(&fixture, "disk")?;
+    let fixture =
+        start(fixture, &format!("mounts = ['{}:/data/media:rw']", disk.display())).await?;
+    let archive = fixture.dir().join("web.tar");
+    let save = format!("data save web --to {} --yes", archive.display());
+
+    push(&fixture, &web_manifest("persistent = ['/data']")).await?;
+    expect_exit(&fixture, &[], 0, &save, (0, "not copied: /data/media -> ")).await?;
+    fs::remove_file(&archive)?;
+
+    fs::create_dir(fixture.fleet.agents[0].state.join("data/web/+data+media"))?;
+    push(&fixture, &web_manifest("persistent = ['/data/media']")).await?;
+    for command in [&save, "data restore web --empty --yes"] {
+        expect_exit(&fixture, &[], 0, command, (5, "covers the persistent folder")).await?;
+    }
+    assert!(!archive.exists());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shared_folder_has_the_migration_and_survives_remove() -> Result<()> {
     let fixture = fleet("", "").await?;
     push(

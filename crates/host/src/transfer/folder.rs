@@ -18,7 +18,7 @@ use crate::{
     driver::World,
     images::Images,
     resolved::{ResolvedService, Runtime},
-    writable::Folders,
+    writable::{Folders, target_of},
 };
 
 /// A persistent folder, as one service lists it.
@@ -36,6 +36,8 @@ pub struct Folder {
     pub(super) first_id: Option<u32>,
     /// Equal for folders that their services will share once they have started.
     pub(super) sharing_key: (String, PathBuf, u32),
+    /// The host's files that an image sees inside the folder, as `TARGET -> SOURCE`.
+    pub(super) mounts: Vec<String>,
 }
 
 impl Folder {
@@ -218,7 +220,7 @@ impl World {
             let describe = |name: &PathBuf| {
                 let entry = data.locate_for(definition, name);
                 let full_name = base.unwrap_or(Path::new("")).join(name);
-                Folder {
+                Ok(Folder {
                     service: folders.service.clone(),
                     name: name.clone(),
                     path: entry.canonicalize().unwrap_or_else(|_| entry.clone()),
@@ -227,10 +229,30 @@ impl World {
                     gid: folders.account.map_or(getegid().as_raw(), |it| it.gid),
                     first_id,
                     sharing_key: (release.id.to_string(), full_name, first_id.unwrap_or(uid)),
-                }
+                    mounts: self.mounts_inside(folders, name)?,
+                })
             };
-            Ok(definition.persistent.iter().map(describe).collect())
+            definition.persistent.iter().map(describe).collect()
         })
+    }
+
+    /// Fails if a mount covers the whole folder, whose content would then be saved or replaced in
+    /// vain.
+    fn mounts_inside(&self, folders: &Folders<'_>, name: &Path) -> io::Result<Vec<String>> {
+        let Some(image) = folders.image else { return Ok(Vec::new()) };
+        let target = target_of(image, name)?;
+        let mounts = &self.programs.mounts;
+        if let Some(mount) = mounts.iter().find(|it| it.target == target) {
+            return Err(io::Error::other(format!(
+                "service.{}.mounts covers the persistent folder {}, so its data is in {}; take it out of persistent, and back it up yourself",
+                folders.service,
+                name.display(),
+                mount.source.display()
+            )));
+        }
+
+        let inside = mounts.iter().filter(|it| it.is_writable && it.target.starts_with(&target));
+        Ok(inside.map(|it| format!("{} -> {}", it.target.display(), it.source.display())).collect())
     }
 
     /// Creates the persistent folders and their links, as a first start would.

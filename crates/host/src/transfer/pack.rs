@@ -43,7 +43,7 @@ const MAX_REPORTED_LINKS: usize = 10;
 pub struct Omissions {
     /// The number of sockets, FIFOs and devices.
     pub special_files: u64,
-    /// The first few links that lead out of their folder, as `NAME -> TARGET`.
+    /// The mounts and the first few links that lead out of their folder, as `NAME -> TARGET`.
     pub outside_links: Vec<String>,
 }
 
@@ -55,6 +55,7 @@ pub fn pack(folders: &[Folder], comment: &str, output: &mut dyn Write) -> io::Re
     packer.write_comment(comment)?;
     for folder in distinct(folders).into_iter().filter(|it| it.exists()) {
         packer.linked.clear();
+        packer.omissions.outside_links.extend_from_slice(&folder.mounts);
         walk(folder, &mut |name, handle, metadata| packer.append(folder, name, handle, metadata))?;
     }
     Ok(packer.omissions)

@@ -39,6 +39,7 @@ impl Host {
                 gid: getegid().as_raw(),
                 first_id: None,
                 sharing_key: (String::new(), name.into(), 0),
+                mounts: Vec::new(),
             }
         });
         Self { state, folders: folders.into() }

@@ -156,7 +156,7 @@ impl Folders<'_> {
 }
 
 /// The absolute path in the image. It has no links, so it is safe to open below the image's root.
-pub(super) fn target_of(image: &Image, folder: &Path) -> io::Result<PathBuf> {
+pub(crate) fn target_of(image: &Image, folder: &Path) -> io::Result<PathBuf> {
     let resolved = Directory(&image.root).resolve(&image.config.working_directory.join(folder));
     let resolved = resolved.ok_or_else(|| {
         io::Error::other(format!("{} is a loop of links in the image", folder.display()))

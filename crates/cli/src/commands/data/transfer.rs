@@ -75,7 +75,7 @@ impl<'a> Transfer<'a> {
                     }
                     if !result.outside_links.is_empty() {
                         warn(&format!(
-                            "the data of {service} on {host} has links that lead out of their folder. Only the links are copied, not their targets: {}",
+                            "the data of {service} on {host} has links or mounts that lead out of their folder. Their targets are not copied: {}",
                             result.outside_links.join(", ")
                         ));
                     }
