@@ -140,9 +140,12 @@ impl<'a> Data<'a> {
         let dropped = before.iter().filter_map(|name| {
             let path =
                 Some(self.locate(before, name)).filter(|path| self.is_unused(after, path))?;
-            let successor = added
-                .iter()
-                .find(|other| added.len() == 1 || other.file_name() == name.file_name());
+            let successor = added.iter().find(|other| {
+                // A link would put the files at another depth.
+                let is_nested = overlaps(name, other) && !is_alias(name, other);
+                let is_replacement = added.len() == 1 && other.is_absolute() == name.is_absolute();
+                !is_nested && (is_replacement || other.file_name() == name.file_name())
+            });
             Some(DroppedFolder {
                 name: name.clone(),
                 path,

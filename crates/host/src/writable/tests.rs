@@ -186,6 +186,20 @@ fn data_of_an_image_is_adopted_but_never_merged() {
 }
 
 #[test]
+fn folder_that_is_widened_or_narrowed_has_no_successor() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = Data::of(dir.path(), &"web".parse().unwrap());
+    let before = [PathBuf::from("/srv/pg/data")];
+    fs::create_dir_all(data.path_of(&before[0])).unwrap();
+    fs::write(data.path_of(&before[0]).join("rows"), "").unwrap();
+
+    for (after, is_renamed) in [("/srv/pg", false), ("/srv/pg/data/data", false), ("/db", true)] {
+        let dropped = data.dropped(&before, &[after.into()]);
+        assert_eq!(dropped[0].successor.is_some(), is_renamed, "{after}");
+    }
+}
+
+#[test]
 fn files_written_after_a_rollback_to_a_writable_folder_are_kept() {
     let fixture = Fixture::new();
     let web = "web".parse().unwrap();
