@@ -88,6 +88,9 @@ impl World {
                     self.supervisor.close_socket().await;
                 }
                 let result = self.call_keeper(grace, self.supervisor.stop(fence, grace)).await;
+                if close_socket {
+                    self.record_remaining_listeners();
+                }
                 Event::Stopped { ticket, result: observed(result) }
             }
             Effect::VerifyAndStart { ticket, fence, release } => Event::Started {

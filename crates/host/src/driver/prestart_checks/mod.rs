@@ -2,8 +2,9 @@
 //! passing as the service's.
 //!
 //! A listener counts as foreign only if none of the service's processes can have opened it: the
-//! service has never run on this host, or the running process was started for another port. A
-//! listener that appears with a start (`docker run -p`, a systemd socket) belongs to the service.
+//! service has never run on this host, the running process was started for another port, or the
+//! listener appeared while the service was stopped. A listener that appears with a start
+//! (`docker run -p`, a systemd socket) belongs to the service.
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -189,28 +190,47 @@ impl World {
             .collect()
     }
 
+    /// Call it after a stop that no start follows, when another program may take the ports.
+    pub(super) fn record_remaining_listeners(&self) {
+        let mut listeners = checks::listeners_at(&self.context.addresses);
+        let mut foreign = self.context.lock();
+        listeners.retain(|it| foreign.before_start.iter().all(|known| known.socket != it.socket));
+        foreign.left_at_stop = Some(listeners.iter().map(|it| it.socket).collect());
+    }
+
     /// Records the foreign listeners on the ports that the service is about to use.
     ///
     /// # Errors
     /// This is the service's first start on this host, and a port is taken.
     pub(super) async fn record_foreign_listeners(&self) -> Result<(), Denied> {
-        let (is_first_start, new_addresses) = {
+        let (is_first_start, mut addresses, left_at_stop) = {
             let mut foreign = self.context.lock();
             foreign.before_start.clear();
             (
                 std::mem::take(&mut foreign.is_first_start),
                 std::mem::take(&mut foreign.new_addresses),
+                foreign.left_at_stop.take(),
             )
         };
-        if new_addresses.is_empty() || !self.needs_port() {
+        let was_stopped = left_at_stop.is_some();
+        if was_stopped {
+            addresses.clone_from(&self.context.addresses);
+        }
+        if addresses.is_empty() || !self.needs_port() {
             return Ok(());
         }
+
         let keepers = self.context.keepers.clone();
-        let listeners = tokio::task::spawn_blocking(move || {
-            foreign_listeners(&new_addresses, is_first_start, keepers.as_deref())
+        let mut listeners = tokio::task::spawn_blocking(move || {
+            foreign_listeners(&addresses, is_first_start || was_stopped, keepers.as_deref())
         })
         .await
         .unwrap_or_default();
+        if let Some(own) = left_at_stop.filter(|_| !is_first_start) {
+            listeners.retain(|it| !own.contains(&it.socket));
+            // This start will fail, and the next one must notice the listener again.
+            self.context.lock().left_at_stop = (!listeners.is_empty()).then_some(own);
+        }
         if let Some(listener) = listeners.first().filter(|_| is_first_start) {
             return Err(Denied::Fault(ObservedFault {
                 kind: FaultKind::Permanent,
@@ -255,13 +275,13 @@ fn uses_port(probe: &ProbeSpec) -> bool {
 /// The listeners at these addresses that cannot belong to the service.
 fn foreign_listeners(
     addresses: &[SocketAddr],
-    is_first_start: bool,
+    is_idle: bool,
     keepers: Option<&Path>,
 ) -> Vec<Listener> {
     let listeners = checks::listeners_at(addresses).into_iter().map(checks::with_owner);
     let is_foreign = |listener: &Listener| match &listener.owner {
         _ if listener.is_passed_to_service(keepers) => false,
-        _ if is_first_start => true,
+        _ if is_idle => true,
         // A running service may listen on ports other than its configured one.
         Some(owner) => process_variable(owner.pid, "DEPLOYINATOR_RELEASE").is_none(),
         None => false,

@@ -116,6 +116,29 @@ async fn probe_is_ignored_while_port_owner_is_uncertain() {
 }
 
 #[tokio::test]
+async fn listener_is_foreign_only_if_it_appeared_after_a_stop() {
+    let own = TcpListener::bind("127.0.0.1:0").unwrap();
+    let world = world(own.local_addr().unwrap()).await;
+    let fence = Fence { incarnation: Incarnation(1), revision: Revision(1) };
+    let stop = Effect::Stop { ticket: Ticket(1), fence, grace: Duration::ZERO, close_socket: true };
+
+    world.perform(stop.clone()).await;
+    assert_eq!(world.record_foreign_listeners().await, Ok(()));
+    assert_eq!(world.check_foreign_listeners(), Ok(()));
+
+    close(own);
+    world.perform(stop.clone()).await;
+    let _other = TcpListener::bind(world.address).unwrap();
+    for stops_again in [false, true, false] {
+        assert_eq!(world.record_foreign_listeners().await, Ok(()));
+        assert!(world.check_foreign_listeners().is_err());
+        if stops_again {
+            world.perform(stop.clone()).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_hung_check_is_not_run_a_second_time() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let world = world(listener.local_addr().unwrap()).await;
