@@ -38,18 +38,17 @@ fn missed_release<'a>(
     }
     let ended = service.migrations().get(&release.id)?.ended;
 
-    // The log does not say which partner ran the migration.
+    // The log does not say which partner ran the migration. Data that arrived later has brought
+    // its schema along.
     let lacks_it = |name| {
-        let ledger = ledger::load(&ledger::service_dir(state, name)).ok();
-        fleet.services.get(name).is_some_and(|it| it.data_host() == Some(host))
-            && ledger.is_some_and(|it| has_missed(&it, &release.id, ended))
+        fleet.services.get(name).is_some_and(|it| it.had_data_host(host, ended))
+            && ledger::load(&ledger::service_dir(state, name))
+                .is_ok_and(|it| has_missed(&it, &release.id, ended))
     };
     service.database().partners.iter().chain([name]).all(lacks_it).then_some(&release.id)
 }
 
 fn has_missed(ledger: &Ledger, release: &ReleaseId, ended: Revision) -> bool {
-    // Data that arrived later has brought its schema along.
-    let had_data = ledger.data_receipt.is_some_and(|it| it.since.revision < ended);
     let mut migrations = ledger.migrated_before.iter().cloned().chain(ledger.migrated());
-    had_data && migrations.all(|(fence, it)| fence.revision < ended && it.id != *release)
+    migrations.all(|(fence, it)| fence.revision < ended && it.id != *release)
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fence, HostId, Release, RolloutId, ServiceName,
+    Fence, HostId, Release, Revision, RolloutId, ServiceName,
     definition::DataMode,
     fleet::{
         Availability, Checkpoint, EventKind, Fleet, Host, Operator, PartState, Purpose, Refusal,
@@ -52,6 +52,12 @@ impl Service {
     #[must_use]
     pub fn data_host(&self) -> Option<&HostId> {
         self.data_host.as_ref().map(|record| &record.host)
+    }
+
+    /// Whether `host` has been the data host since before `revision`.
+    #[must_use]
+    pub fn had_data_host(&self, host: &HostId, revision: Revision) -> bool {
+        self.data_host.as_ref().is_some_and(|it| it.host == *host && it.since.revision < revision)
     }
 }
 
