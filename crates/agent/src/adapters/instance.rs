@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use config::{Instance, Partial, Problem, Settings};
 use model::HostId;
+use ports::fault::Chain;
 use tokio::time::{Instant, sleep};
 
 use super::{AdapterError, Aws};
@@ -57,6 +58,7 @@ pub(crate) async fn resolve_settings(
     limit: Duration,
 ) -> Result<Settings, SettingsError> {
     let deadline = Instant::now() + limit;
+    let mut has_reported = false;
     let instance: Instance = loop {
         match Aws::instance(partial).await {
             Ok(instance) => break instance,
@@ -69,7 +71,13 @@ pub(crate) async fn resolve_settings(
             {
                 return Err(SettingsError::Metadata { why, keys: partial.keys.join(", ") });
             }
-            Err(_) => sleep(RETRY_DELAY).await,
+            Err(why) => {
+                // The log is set up only once the settings are known.
+                if !std::mem::replace(&mut has_reported, true) {
+                    eprintln!("deployinatord: {}; retrying", Chain(&why));
+                }
+                sleep(RETRY_DELAY).await;
+            }
         }
     };
     partial.complete(&instance).map_err(SettingsError::Problems)
