@@ -103,6 +103,16 @@ impl Planner {
                 warnings.push(format!("the directives of {service} are deleted, with any password or other limit on access"));
             }
         }
+        // A fleet file shows its own difference.
+        for request in self.sites.iter().filter(|_| self.file.is_none()) {
+            let service = &request.service;
+            let old = self.stored().site(service).and_then(SiteRecord::active_directives);
+            if let Some((old, new)) = old.zip(request.directives.as_ref())
+                && let Some(name) = dropped_limit(old, new)
+            {
+                warnings.push(format!("--directives replaces all directives of {service}, so the site loses its `{name}`. To keep that limit on access, put it into the new file"));
+            }
+        }
         for front in fronts {
             for site in &front.sites {
                 if let Some(directive) = front.added_directive(site) {
@@ -217,4 +227,17 @@ fn peers(site: &SiteRecord, front: &HostId, plans: &[Edit]) -> Vec<Peer> {
             && !host.facts.caddy.web_servers.is_empty(),
     };
     plans.iter().filter(|plan| is_peer(plan.host.name())).map(peer).collect()
+}
+
+/// A directive that can refuse visitors, and that only `old` has.
+fn dropped_limit<'a>(old: &'a str, new: &str) -> Option<&'a str> {
+    const LIMITS: [&str; 6] =
+        ["basicauth", "basic_auth", "forward_auth", "abort", "respond", "error"];
+    fn names(text: &str) -> impl Iterator<Item = &str> {
+        text.lines().filter_map(|line| line.split_whitespace().next())
+    }
+
+    // Caddy has renamed `basicauth` to `basic_auth`.
+    let is_kept = |name: &str| names(new).any(|it| it.replace('_', "") == name.replace('_', ""));
+    names(old).find(|name| LIMITS.contains(name) && !is_kept(name))
 }

@@ -337,6 +337,13 @@ fn removed_site_and_overwritten_edit_are_announced() {
         warnings(&fleet, "h1 --service web --disable directives"),
         "the directives of web are deleted, with any password or other limit on access"
     );
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let options = format!("h1 --service web --directives {}", file.path().display());
+    for (kept, is_lost) in [("", true), (PASSWORD, false)] {
+        fs::write(&file, format!("header X-Own yes\n{kept}")).unwrap();
+        let text = fleet.whole_plan(&options).unwrap().warnings_to_confirm.concat();
+        assert_eq!(text.contains("so the site loses its"), is_lost, "{text}");
+    }
     assert!(warnings(&fleet, "h1 --service web --no-domain").contains("goes offline"));
 
     let site = fleet.hosts[0].facts.caddy.files.get_mut("web.caddy").unwrap();
