@@ -11,7 +11,7 @@ use super::{
     rebuild, refuse,
     survey::{BanList, Survey, Surveyed, View},
 };
-use crate::join;
+use crate::{inspect::facts::version_number, join};
 
 pub(super) const CA_HINT: &str = "if you have a copy of the fleet's current folder: `deployinator fleets add NAME --from FOLDER`. \
      Otherwise add `--replace-ca`; everyone else then needs a new certificate";
@@ -204,6 +204,11 @@ impl Planner<'_> {
         } else {
             steps.extend(agent.view.is_none().then(|| Step::Start(name.clone())));
             steps.extend((agent.view.is_none() || was_reset).then_some(Step::Rejoin));
+            let [own, current] = [host, &self.reference.host]
+                .map(|it| it.facts.version.as_deref().and_then(version_number));
+            if agent.view.is_none() && own < current {
+                self.plan.notes.push(format!("the agent of {name} may be too old to start in this fleet. First run `deployinator hosts upgrade --host {name}`"));
+            }
             let caddy = &host.facts.caddy;
             let is_down =
                 !caddy.is_running && caddy.imports_sites() && caddy.sites().next().is_some();

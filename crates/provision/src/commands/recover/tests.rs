@@ -110,14 +110,17 @@ fn with_returned_host() -> Survey {
 }
 
 /// Always passes `--yes`, which must answer no question.
-fn plan(survey: &Survey, arguments: &str) -> Result<Vec<Step>, String> {
+fn options(arguments: &str) -> Options {
     #[derive(Parser)]
     struct Command {
         #[command(flatten)]
         options: Options,
     }
-    let command = Command::parse_from(format!("recover --yes {arguments}").split_whitespace());
-    match Plan::new(survey, &command.options) {
+    Command::parse_from(format!("recover --yes {arguments}").split_whitespace()).options
+}
+
+fn plan(survey: &Survey, arguments: &str) -> Result<Vec<Step>, String> {
+    match Plan::new(survey, &options(arguments)) {
         Ok(plan) => Ok(plan.steps.into_iter().collect()),
         Err(failure) => Err(format!("{}; {}", failure.text, failure.next.unwrap())),
     }
@@ -441,4 +444,18 @@ fn unrecorded_site_is_named_and_stopped_caddy_is_started() {
     caddy.files.insert("web.caddy".into(), site.into());
     caddy.caddyfile = Some(crate::inspect::caddy::OWN_CADDYFILE.into());
     assert!(Plan::new(&survey, &Options::default()).unwrap().steps.contains(&StartCaddy(h(1))));
+}
+
+#[test]
+fn silent_agent_of_an_older_version_is_to_be_upgraded() {
+    let mut survey = fleet(3);
+    survey.hosts[2].agent = Agent::default();
+    for host in &mut survey.hosts {
+        host.host.facts.version = Some("deployinatord 0.7.0".into());
+    }
+    for (version, is_older) in [("0.7.0", false), ("0.6.0", true)] {
+        survey.hosts[2].host.facts.version = Some(format!("deployinatord {version}"));
+        let notes = Plan::new(&survey, &options("")).unwrap().notes;
+        assert_eq!(notes.concat().contains("hosts upgrade --host h3"), is_older, "{notes:?}");
+    }
 }
