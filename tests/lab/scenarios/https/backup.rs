@@ -125,6 +125,7 @@ async fn admin_with_the_ca_comes_back_without_saved_secrets() -> Result<()> {
         assert_contains(&saved, &["it holds passwords", "it lacks the secrets of web"])?;
         assert!(saved.lines().count() <= 5, "{saved}");
         user.run_script("mv nightly/* backup; test $(stat -c %a backup) = 700", 0).await?;
+        user.setup("h1 --service late", 0).await?;
 
         // A host that only SSH cannot reach must keep its fleet, and this machine its CA.
         let recover = "recover h2 --lost h1 --from backup --yes";
@@ -140,8 +141,9 @@ async fn admin_with_the_ca_comes_back_without_saved_secrets() -> Result<()> {
         user.cli_over_ssh(&format!("{recover} --dry-run"), 0).await?;
         assert_contains(
             &user.cli_over_ssh(recover, 1).await?,
-            &["lacks the secrets of web: TOKEN"],
+            &["lacks the secrets of web: TOKEN", "late is newer than the backup"],
         )?;
+        user.cli_over_ssh("remove late --yes", 0).await?;
         user.cli("secrets import values --service web --wait", 0).await?;
         assert_contains(&user.cli_over_ssh(recover, 0).await?, &["web runs"])?;
         user.cli("run web -- test -e storage/note", 0).await?;

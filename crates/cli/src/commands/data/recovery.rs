@@ -90,6 +90,9 @@ pub(crate) async fn run(
     }
     let ready: Vec<_> = services.iter().filter(|it| !blocked.contains(it)).cloned().collect();
     failures.extend(recovery.start_all(&ready).await.err());
+    for name in &ready {
+        failures.extend(recovery.check_not_newer(name, &services).await.err());
+    }
     collect_all(failures.into_iter().map(Err::<(), _>))?;
 
     let mut lines = vec![format!(
@@ -182,6 +185,31 @@ impl Recovery<'_> {
             next = format!("stop it with `deployinator hosts drain {target} --wait`, {next}");
         }
         Err(Failure::failed(text, &next))
+    }
+
+    /// Fails if only this machine's settings have the service, so that nothing can start it.
+    async fn check_not_newer(
+        &self,
+        name: &ServiceName,
+        services: &[ServiceName],
+    ) -> Result<(), Failure> {
+        if self.backup.state.services.contains_key(name)
+            || self.status(name).await?.completed.is_some()
+        {
+            return Ok(());
+        }
+
+        let mut next = format!("push its release, or drop it: `deployinator remove {name}`");
+        for archive in &self.backup.index.archives {
+            if !archive.services.iter().any(|it| services.contains(it)) {
+                next += &format!(
+                    ". If it is the former {}, restore its data after the push: `deployinator data restore {name} --from {}`",
+                    join(&archive.services),
+                    self.backup.path.join(&archive.file).display()
+                );
+            }
+        }
+        Err(Failure::failed(format!("{name} is newer than the backup, so it does not run"), &next))
     }
 
     async fn restore(

@@ -89,6 +89,11 @@ pub(super) fn extend(
     }
     plan.notes.extend(bans.keys().map(|ban| format!("ban in the backup: {ban}")));
     plan.notes.extend(backup.skipped_archives());
+    let is_removed = |name| survey.record.services.get(name).is_none_or(|it| it.is_removed());
+    for archive in backup.index.archives.iter().filter(|it| it.services.iter().all(is_removed)) {
+        plan.notes
+            .push(format!("{} is not restored, because its service was removed", archive.file));
+    }
     plan.notes.extend(shared_ports(&survey.record));
     plan.steps.insert(step(backup));
     if host.facts.has_state {
