@@ -1,6 +1,8 @@
 //! Tracks how many more hosts a plan may take out of service. The fleet machine checks the limits
 //! again.
 
+use std::collections::BTreeSet;
+
 use super::Member;
 use crate::{
     HostId, RolloutId,
@@ -10,6 +12,8 @@ use crate::{
 /// The remaining slots and `max_unavailable` budget (P1) of one service.
 pub(super) struct CapacityBudget {
     pub(super) unavailable: Vec<(HostId, String)>,
+    /// The hosts that are in `unavailable` only because they cannot read their balancer.
+    unverified: BTreeSet<HostId>,
     pub(super) holders: Vec<(HostId, PhaseKind)>,
     /// `max_unavailable`, with a percentage resolved.
     pub(super) limit: u32,
@@ -27,7 +31,11 @@ pub(super) enum CapacityLimit {
 }
 
 impl CapacityBudget {
-    pub(super) fn new(members: &[Member<'_>], service: &Service) -> Self {
+    pub(super) fn new(
+        members: &[Member<'_>],
+        service: &Service,
+        unverified: Option<&BTreeSet<HostId>>,
+    ) -> Self {
         let counted: Vec<_> = members
             .iter()
             .filter(|(_, host_service)| host_service.counts_toward_capacity())
@@ -36,16 +44,18 @@ impl CapacityBudget {
             .iter()
             .filter(|(_, host_service)| host_service.is_out())
             .map(|(host, host_service)| ((*host).clone(), unavailable_reason(host_service)));
+        let unverified: BTreeSet<HostId> = counted
+            .iter()
+            .filter(|(host, it)| !it.is_out() && unverified.is_some_and(|all| all.contains(*host)))
+            .map(|(host, _)| (*host).clone())
+            .collect();
+        let reason = |host: &HostId| (host.clone(), "cannot read its balancer".to_owned());
+        let unavailable = unavailable.chain(unverified.iter().map(reason)).collect();
         let holders = counted.iter().filter_map(|(host, host_service)| {
             Some(((*host).clone(), host_service.change.as_ref()?.phase))
         });
         let limit = service.policy.unavailable_limit(counted.len());
-        Self {
-            unavailable: unavailable.collect(),
-            holders: holders.collect(),
-            limit,
-            refused: Vec::new(),
-        }
+        Self { unavailable, unverified, holders: holders.collect(), limit, refused: Vec::new() }
     }
 
     /// Records a refusal. Returns whether it is the first of its kind for this rollout.
@@ -65,6 +75,7 @@ impl CapacityBudget {
     /// it out.
     pub(super) fn check(
         &self,
+        host: &HostId,
         host_service: &HostService,
         slots: u32,
     ) -> Result<(), CapacityLimit> {
@@ -77,7 +88,8 @@ impl CapacityBudget {
         // A host of unknown availability already counts as unavailable, but may still be in
         // service.
         let may_serve = host_service.availability != Availability::Out;
-        let others = self.unavailable.len() - usize::from(host_service.is_out());
+        let is_listed = host_service.is_out() || self.unverified.contains(host);
+        let others = self.unavailable.len() - usize::from(is_listed);
         if may_serve && self.limit as usize <= others {
             return Err(CapacityLimit::Budget);
         }
@@ -91,7 +103,7 @@ impl CapacityBudget {
         host_service: &HostService,
         slots: u32,
     ) -> Result<(), CapacityLimit> {
-        self.check(host_service, slots)?;
+        self.check(host, host_service, slots)?;
         self.occupy(host, host_service);
         Ok(())
     }
@@ -102,7 +114,7 @@ impl CapacityBudget {
             return;
         }
         self.holders.push((host.clone(), PhaseKind::Granted));
-        if host_service.availability == Availability::In {
+        if host_service.availability == Availability::In && !self.unverified.contains(host) {
             self.unavailable.push((host.clone(), "about to begin".into()));
         }
     }

@@ -26,7 +26,7 @@ impl ServicePlanner<'_> {
         };
         let has_budget = self
             .host_service(replaces)
-            .is_none_or(|host_service| self.budget.check(host_service, u32::MAX).is_ok());
+            .is_none_or(|host_service| self.budget.check(replaces, host_service, u32::MAX).is_ok());
         let will_free_slot = |phase| !matches!(phase, PhaseKind::Parked | PhaseKind::Stuck);
         if self.budget.holders.iter().any(|(_, phase)| will_free_slot(*phase)) {
             return;

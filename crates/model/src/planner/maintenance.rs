@@ -83,7 +83,7 @@ impl ServicePlanner<'_> {
         };
         let slots = self.budget.limit;
         self.may_leave(host, host_service)
-            && (self.budget.check(host_service, slots).is_ok()
+            && (self.budget.check(host, host_service, slots).is_ok()
                 || self.reserve_capacity(None, host, slots))
     }
 

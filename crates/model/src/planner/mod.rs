@@ -188,7 +188,7 @@ impl<'a> ServicePlanner<'a> {
             index,
             members,
             now,
-            budget: CapacityBudget::new(members, service),
+            budget: CapacityBudget::new(members, service, sightings.unverified.get(name)),
             steps: Vec::new(),
             next: handoff::NextHosts::default(),
             joint_drains: Vec::new(),

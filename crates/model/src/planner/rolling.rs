@@ -362,7 +362,7 @@ impl<'a> ServicePlanner<'a> {
         slots: u32,
     ) -> bool {
         let Some(host_service) = self.host_service(host) else { return false };
-        if self.budget.check(host_service, slots).is_ok()
+        if self.budget.check(host, host_service, slots).is_ok()
             && !self.may_take_host_down(rollout, host, host_service)
         {
             return false;

@@ -42,6 +42,8 @@ pub struct Sightings {
     pub(super) unanswered: BTreeSet<(ServiceName, HostId)>,
     /// The services that were steady on a release in each host's last status report.
     pub(super) serving: BTreeSet<(ServiceName, HostId)>,
+    /// The hosts that cannot read their balancer, for each service.
+    pub(super) unverified: BTreeMap<ServiceName, BTreeSet<HostId>>,
     shared_assets: BTreeMap<(ServiceName, HostId), BTreeSet<ReleaseId>>,
     holds: BTreeMap<HoldKey, Timestamp>,
     voters: BTreeSet<HostId>,
@@ -94,6 +96,7 @@ impl Sightings {
             symptoms: BTreeMap::new(),
             unanswered: BTreeSet::new(),
             serving: BTreeSet::new(),
+            unverified: BTreeMap::new(),
             shared_assets: BTreeMap::new(),
             holds: BTreeMap::new(),
             voters: BTreeSet::new(),
@@ -162,6 +165,20 @@ impl Sightings {
             (Some(release), Some(symptom)) => self.symptoms.insert(key, (release.clone(), symptom)),
             _ => self.symptoms.remove(&key),
         };
+    }
+
+    /// Records whether a host can read its balancer. Returns whether that has changed.
+    pub fn record_balancer(
+        &mut self,
+        service: &ServiceName,
+        host: &HostId,
+        report: &Sighting,
+    ) -> bool {
+        if report.health.is_target_health_stale {
+            self.unverified.entry(service.clone()).or_default().insert(host.clone())
+        } else {
+            self.unverified.get_mut(service).is_some_and(|hosts| hosts.remove(host))
+        }
     }
 
     /// Whether the host runs the service, or has not reported yet.

@@ -102,8 +102,11 @@ impl ServicePlanner<'_> {
             {
                 return Err(SystemWait::ServicesFirst(name.clone()));
             }
-            let budget = CapacityBudget::new(self.index.members(name), service);
-            if host_service.change.is_none() && budget.check(host_service, budget.limit).is_err() {
+            let unverified = self.sightings.unverified.get(name);
+            let budget = CapacityBudget::new(self.index.members(name), service, unverified);
+            if host_service.change.is_none()
+                && budget.check(host, host_service, budget.limit).is_err()
+            {
                 let out: Vec<HostId> =
                     budget.unavailable.into_iter().map(|(host, _)| host).collect();
                 return Err(match out.iter().find(|other| self.changes_system(other)) {

@@ -131,6 +131,9 @@ impl Leadership {
         leadership.sightings.record_report(host, now);
         for (service, report) in &reports {
             leadership.sightings.record_health(service, host, report);
+            if leadership.sightings.record_balancer(service, host, report) {
+                self.replan.notify_one();
+            }
             if leadership.sightings.record_assets(
                 service,
                 host,

@@ -236,10 +236,12 @@ impl World {
         let was_silent = !leader.sightings.has_reported(&name)
             || leader.sightings.since_last_report(&name, now) > Duration::from_secs(2);
         leader.sightings.record_report(&name, now);
+        let mut has_changed = was_silent;
         for (service, report) in self.services.iter().zip(reports) {
             leader.sightings.record_health(service, &name, report);
+            has_changed |= leader.sightings.record_balancer(service, &name, report);
         }
-        if was_silent && !leader.is_plan_scheduled {
+        if has_changed && !leader.is_plan_scheduled {
             leader.is_plan_scheduled = true;
             let term = leader.term;
             self.schedule(1, SimEvent::Plan { term });

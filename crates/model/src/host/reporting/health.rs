@@ -13,6 +13,9 @@ use crate::{
     },
 };
 
+/// How long the balancer's queries may fail before its last answer no longer counts.
+const STALE_AFTER: Duration = Duration::from_secs(10);
+
 /// The health of a service on one host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Health {
@@ -32,6 +35,9 @@ pub struct Health {
     /// headless service.
     #[serde(rename = "standing")]
     pub target_health: Option<String>,
+    /// The balancer has not answered for a while, so `target_health` may be wrong.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_target_health_stale: bool,
     /// The first port of these processes, if they are on side B.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub beside: Option<u16>,
@@ -117,6 +123,7 @@ impl Host {
             Process::Running { ready, status, .. } => (Some(*ready), status.clone()),
             Process::Stopped | Process::Exited { .. } => (None, None),
         };
+        let failing_since = self.calls.target_health.failing_since();
         Health {
             serving: None,
             memory_bytes: None,
@@ -135,6 +142,7 @@ impl Host {
                 reason: result.clone().err().unwrap_or_default(),
             }),
             target_health: self.latest.target_health.as_ref().map(describe_target_health),
+            is_target_health_stale: failing_since.is_some_and(|at| now.since(at) >= STALE_AFTER),
             beside: self
                 .ledger
                 .sides

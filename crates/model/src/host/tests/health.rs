@@ -129,3 +129,15 @@ fn hang_takes_30_seconds_or_the_start_deadline() {
         assert_eq!(health(&world).symptom, None);
     }
 }
+
+#[test]
+fn target_health_is_stale_while_the_balancer_fails() {
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.api_down_until = world.now + secs(60);
+    world.run(secs(9));
+    assert!(!health(&world).is_target_health_stale);
+    world.run(secs(30));
+    assert!(health(&world).is_target_health_stale);
+    world.run(secs(90));
+    assert!(!health(&world).is_target_health_stale);
+}

@@ -55,7 +55,11 @@ fn report_unavailable(harness: &mut Harness, name: &str) {
 
 fn budget(fleet: &Fleet) -> CapacityBudget {
     let name = "web".parse().unwrap();
-    CapacityBudget::new(&fleet.hosts_declaring(&name).collect::<Vec<_>>(), &fleet.services[&name])
+    CapacityBudget::new(
+        &fleet.hosts_declaring(&name).collect::<Vec<_>>(),
+        &fleet.services[&name],
+        None,
+    )
 }
 
 #[test]
@@ -66,6 +70,21 @@ fn budget_applies_even_with_free_slots() {
     let mut budget = budget(&harness.fleet);
     assert_eq!(budget.take(&host("h1"), host_service("h1"), 3), Ok(()));
     assert_eq!(budget.take(&host("h2"), host_service("h2"), 3), Err(CapacityLimit::Budget));
+}
+
+#[test]
+fn host_that_cannot_read_its_balancer_blocks_only_the_others() {
+    let mut harness = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
+    let web: crate::ServiceName = "web".parse().unwrap();
+    harness.submit(&web, Request::Drain { host: host("h1") });
+
+    for (unverified, is_held) in [("h2", true), ("h1", false)] {
+        harness.sightings.unverified.insert(web.clone(), [host(unverified)].into());
+        let plan = plan_now(&harness);
+        let is_spent = |(hold, _): &(Hold, _)| matches!(hold.why, HoldReason::BudgetSpent { .. });
+        assert_eq!(plan.holds.iter().any(is_spent), is_held, "{unverified}");
+        assert_eq!(steps(&plan).is_empty(), is_held, "{unverified}");
+    }
 }
 
 #[test]
