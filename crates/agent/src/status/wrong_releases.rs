@@ -1,5 +1,5 @@
 //! Notices about hosts that serve a quarantined release, one that the log does not record for them,
-//! or another one than the rest of their service. They make `status --check` fail.
+//! or another one than their service has completed. They make `status --check` fail.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -40,7 +40,7 @@ pub(super) fn notices(fleet: &Fleet, view: &LeaderView, only: Option<&ServiceNam
             let has_release = service.last_completed().is_some_and(|it| it.id == release.id);
             let kept = if has_release { "older secrets" } else { release.id.as_str() };
             let text = format!(
-                "{} of {name}: it stays on {kept}, unlike other hosts. Clear its blocker, or deploy something that all hosts can run",
+                "{} of {name}: it stays on {kept}, not on the completed release. Clear its blocker, or deploy something that all hosts can run",
                 Notice::WRONG_RELEASE
             );
             found.entry(text).or_default().push(host.to_string());
@@ -49,7 +49,7 @@ pub(super) fn notices(fleet: &Fleet, view: &LeaderView, only: Option<&ServiceNam
     found.into_iter().map(|(text, hosts)| Notice { hosts, text }).collect()
 }
 
-/// The hosts that keep a service split between releases, although no operator has accepted that.
+/// The hosts that do not get the completed release, although no operator has accepted that.
 fn left_behind<'a>(
     fleet: &'a Fleet,
     view: &LeaderView,
@@ -74,8 +74,7 @@ fn left_behind<'a>(
         hold.service == *name && (hold.needs_person || *lasted > CONVERGENCE_TIMEOUT)
     });
     let differs = |a: &Release, b: &Release| a.id != b.id || a.secrets != b.secrets;
-    let is_split = running.iter().any(|(_, release)| differs(release, running[0].1));
-    if !is_split || is_converging || !(is_blocked || service.awaits_choice()) {
+    if is_converging || !(is_blocked || service.awaits_choice()) {
         return Vec::new();
     }
 

@@ -35,8 +35,11 @@ async fn check_fails_for_a_split_that_was_not_tolerated() -> Result<()> {
     run_ok(&fixture, &[0], "status --check").await?;
 
     run_ok(&fixture, &[0], "hosts include h2 --reason test").await?;
-    wait_for_output(&fixture, "status", "unlike other hosts").await?;
-    expect_exit(&fixture, &[], 0, "status --check", (1, "unlike other hosts")).await?;
+    wait_for_output(&fixture, "status", "not on the completed release").await?;
+    expect_exit(&fixture, &[], 0, "status --check", (1, "not on the completed release")).await?;
+    run_ok(&fixture, &[0], "hosts exclude h1 --reason test --yes").await?;
+    expect_exit(&fixture, &[], 0, "status --check", (1, "not on the completed release")).await?;
+    run_ok(&fixture, &[0], "hosts include h1 --reason test").await?;
 
     run_ok(&fixture, &[0], "policy set failure_tolerance=1 web").await?;
     let source = fixture.release(&fails_on_h2("release-3"))?;
