@@ -381,6 +381,9 @@ impl fmt::Display for HoldReason {
                         .map(|id| id.as_ref().map_or("no release", ReleaseId::as_str));
                     write!(f, ": it has {on_disk}, and the log has {in_log}")?;
                 }
+                if differences.contains("data host") {
+                    f.write_str(". Either choice keeps that data host; later writes on another host stay in its folders")?;
+                }
                 if *has_log_moved_on {
                     f.write_str(
                         ". The log has later rollouts or quarantines, which the host lacks",

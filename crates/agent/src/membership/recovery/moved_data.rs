@@ -1,6 +1,7 @@
 //! P27: asks the members where the services' data is, while this host has no leader to tell it.
 //!
 //! A host may have missed a move because it was restored from a snapshot, or removed as lost.
+//! The leader may have missed it too, and know it only from a disk that is ahead of its log.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +27,7 @@ pub(crate) async fn watch(context: Arc<Context>, link: Link, enrolled: watch::Re
             moved.extend(find_moves(&context, &link).await);
         }
         if has_leader() {
-            moved.clear();
+            moved = link.node().state().borrow().claimed_moves(link.host());
         }
         context.moved_data.send_if_modified(|known| std::mem::replace(known, moved) != *known);
         host::clock::tick(INTERVAL).await;

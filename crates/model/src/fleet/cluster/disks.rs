@@ -3,7 +3,10 @@
 //!
 //! The newer disk does not win by itself, because a compromised host could then choose releases.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -156,6 +159,23 @@ impl Fleet {
     /// The topics in which a host's saved state differs from the service's.
     pub(crate) fn differences(&self, service: &Service, holdings: &Holdings) -> Vec<&'static str> {
         holdings.checkpoint.summary.differences(&self.summary(service))
+    }
+
+    /// P27: the services whose data `host` will lose to another host, whichever choice ends their
+    /// claims.
+    #[must_use]
+    pub fn claimed_moves(&self, host: &HostId) -> BTreeSet<ServiceName> {
+        let mut moved = BTreeSet::new();
+        for (name, service) in self.services.iter().filter(|(_, it)| it.data_host() == Some(host)) {
+            let members = self.hosts_declaring(name).filter(|(_, it)| it.excluded.is_none());
+            let claims = members.filter_map(|(_, it)| it.claim());
+            let latest =
+                claims.filter_map(|it| it.checkpoint.summary.safeguards.data_host.as_ref()).max();
+            if latest > service.data_host.as_ref() && latest.is_some_and(|it| it.host != *host) {
+                moved.insert(name.clone());
+            }
+        }
+        moved
     }
 
     /// Lets the hosts of earlier clusters follow this log without a question. Call it after the

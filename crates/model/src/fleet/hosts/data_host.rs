@@ -21,7 +21,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DataHost {
     pub(super) since: Fence,
-    host: HostId,
+    pub(in crate::fleet) host: HostId,
     /// The id of the host's state directory. A reinstalled host has the name, but not the data.
     /// Empty if no disk has it.
     pub(super) state: String,

@@ -66,6 +66,30 @@ async fn restored_voter_stops_its_copy_without_a_leader() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn recovered_voter_stops_its_copy_before_the_choice() -> Result<()> {
+    let mut fixture = start_exclusive().await?;
+    fixture.copy_disk(0)?;
+    run_ok(&fixture, &[0], "data move --to h2 --yes").await?;
+    restore(&mut fixture, 0)?;
+    wait_for_output(&fixture, "status", "lacks changes reported by h2").await?;
+    wait_until_only(&fixture, 1).await?;
+
+    fixture.fleet.kill(1)?;
+    run_ok(&fixture, &[0], "cluster recover --lost h2 --reason test --yes").await?;
+    poll_until("h1 runs its old copy", async || service_pid(&fixture.fleet.agents[0]).ok()).await?;
+
+    fixture.fleet.start(1)?;
+    wait_for_output(&fixture, "status", "Either choice keeps that data host").await?;
+    wait_until_only(&fixture, 1).await?;
+
+    run_ok(&fixture, &[0], "cluster choose --log --reason test --yes").await?;
+    poll_until("the check passes", async || run_ok(&fixture, &[0], "status --check").await.ok())
+        .await?;
+    wait_until_only(&fixture, 1).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn restored_voter_keeps_serving_without_a_move() -> Result<()> {
     let mut fixture = start_exclusive().await?;
     fixture.copy_disk(0)?;
