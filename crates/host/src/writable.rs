@@ -31,7 +31,7 @@ use ports::supervisor::Account;
 
 pub(crate) use self::image::target_of;
 use crate::{
-    data::Data,
+    data::{self, Data},
     images::{Image, Images},
 };
 
@@ -54,6 +54,27 @@ pub(crate) struct Folders<'a> {
 
 pub(crate) fn mirror_of(state: &Path, service: &ServiceName, release: &ReleaseId) -> PathBuf {
     state.join(MIRRORS).join(service.as_str()).join(release.as_str())
+}
+
+/// Describes a persistent folder whose link the service has replaced with a folder, as `tar` does.
+/// That is possible only inside a writable one.
+pub(crate) fn replaced_link(
+    state: &Path,
+    service: &ServiceName,
+    release: &ReleaseId,
+    definition: &Definition,
+) -> Option<String> {
+    let mirror = mirror_of(state, service, release);
+    definition.persistent.iter().filter(|_| !release.is_image()).find_map(|name| {
+        let path = mirror.join(name);
+        (path.symlink_metadata().is_ok_and(|it| it.is_dir()) && data::has_data(&path)).then(|| {
+            format!(
+                "{} is no longer a link, so its files are not persistent; stop {service}, move them to {}, and replace the folder with a link to that",
+                path.display(),
+                Data::of(state, service).locate_for(definition, name).display()
+            )
+        })
+    })
 }
 
 /// Removes the service's mirrors, with their writable folders, except those of `keep`.

@@ -18,7 +18,7 @@ use crate::{
     driver::World,
     images::Images,
     resolved::{ResolvedService, Runtime},
-    writable::{Folders, target_of},
+    writable::{Folders, replaced_link, target_of},
 };
 
 /// A persistent folder, as one service lists it.
@@ -212,6 +212,12 @@ impl World {
 
     fn data_folders(&self) -> io::Result<Vec<Folder>> {
         self.with_folders(|folders, ResolvedService { release, definition, .. }| {
+            if let Some(why) =
+                replaced_link(folders.state, folders.service, &release.id, definition)
+            {
+                return Err(io::Error::other(why));
+            }
+
             let base = folders.image.map(|image| image.config.working_directory.as_path());
             let data = Data::of(folders.state, folders.service).in_image(base);
             let uid = folders.account.map_or(geteuid().as_raw(), |it| it.uid);

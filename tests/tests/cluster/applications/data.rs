@@ -108,6 +108,35 @@ fn init_asks_for_the_data_key_only_on_a_terminal() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn replaced_link_blocks_saves_and_pushes_until_it_is_repaired() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    let push = push_command(&fixture, &["web"], "storage")?;
+    let manifest = fixture.dir().join("web-storage/deployinator.toml");
+    let nested = "['storage/app']\nwritable = ['storage']";
+    fs::write(&manifest, fs::read_to_string(&manifest)?.replace("['storage']", nested))?;
+    run_ok(&fixture, &[0], &push).await?;
+
+    let link = fixture.fleet.agents[0].state.join("current/web/storage/app");
+    let target = link.read_link()?;
+    fs::remove_file(&link)?;
+    fs::create_dir(&link)?;
+    fs::write(link.join("upload"), "")?;
+    let save = format!("data save web --to {}/web.tar --yes", fixture.dir().display());
+    expect_exit(&fixture, &[], 0, &save, (5, "is no longer a link")).await?;
+    fs::write(manifest.with_file_name("news"), "")?;
+    run_ok(&fixture, &[0], &push.replace(" --wait", "")).await?;
+    wait_for_output(&fixture, "status", "is no longer a link").await?;
+
+    fs::remove_dir(&target)?;
+    fs::rename(&link, &target)?;
+    std::os::unix::fs::symlink(&target, &link)?;
+    run_ok(&fixture, &[0], "watch web").await?;
+    assert!(link.join("upload").exists());
+    run_ok(&fixture, &[0], &save).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn host_that_never_had_the_folder_keeps_its_writable_files() -> Result<()> {
     let fixture = start(TestFleet::headless(2, "")?, "").await?;
     run_ok(&fixture, &[0], "hosts exclude h2 --service web --reason later --yes").await?;

@@ -25,6 +25,7 @@ use crate::{
     checks::{self, Listener, process_variable},
     metadata_firewall,
     resolved::Resolver,
+    writable,
 };
 
 /// Timeout for the checks. A hung file system or user database is not an obstacle, and does not
@@ -131,6 +132,7 @@ impl World {
                             .then(|| world.definitions.exposed_port_obstacle(&release, &root))
                             .flatten()
                     })
+                    .or_else(|| is_new.then(|| world.replaced_link()).flatten())
                     .or_else(|| world.space_obstacle(&release, is_new))
                     // Staging ignores this obstacle, so it must not hide another.
                     .or_else(|| world.definitions.job_obstacle(&release))?;
@@ -151,6 +153,13 @@ impl World {
                 PrestartResult::default()
             }
         }
+    }
+
+    /// A new release would not see the files that the current one has written there.
+    fn replaced_link(&self) -> Option<String> {
+        let (current, definition) = self.definitions.front()?;
+        let service = self.definitions.service.as_ref()?;
+        writable::replaced_link(&self.context.directories.state, service, &current.id, &definition)
     }
 
     /// Blocks a new release, or one whose mirror must be created, if only the disk reserve is left.
