@@ -297,7 +297,7 @@ async fn adding_and_dropping_a_worker_keeps_rollback_usable() -> Result<()> {
     let second = served_release(&fixture, 8200).await?;
     expect_exit(&fixture, &[], 0, "rollback --wait", (0, "worker has no earlier release")).await?;
     let repeat = format!("rollback --from {second} --wait");
-    expect_exit(&fixture, &[], 0, &repeat, (0, "worker has no earlier release")).await?;
+    expect_exit(&fixture, &[], 0, &repeat, (0, "nothing to do")).await?;
     assert_eq!(served_release(&fixture, 8200).await?, first);
 
     run_ok(&fixture, &[0], &push("three", WORKER)?).await?;

@@ -371,3 +371,21 @@ pub(crate) fn with_earlier_release(
     }
     others
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_rollback_leaves_out_the_same_new_service() {
+        let web = ServiceStatus {
+            service: "web".into(),
+            rolled_back: vec!["two".into()],
+            ..Default::default()
+        };
+        let worker = ServiceStatus { service: "worker".into(), ..Default::default() };
+        let status = StatusResponse { services: vec![web, worker], ..Default::default() };
+        let services: Vec<ServiceName> = ["web", "worker"].map(|it| it.parse().unwrap()).into();
+        assert_eq!(with_earlier_release(services.clone(), &status), services[..1]);
+    }
+}
