@@ -4,6 +4,7 @@ mod copies;
 mod dotenv;
 mod grants;
 mod input;
+mod remainders;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -214,7 +215,12 @@ impl Change {
     }
 
     async fn submit(self, context: &mut Context, wait: Option<&Wait>) -> Result<u8, Failure> {
+        let mut split = None;
+        if self.request.stage && self.services.len() > 1 {
+            split = remainders::split_push(&context.service_statuses(&self.services).await?);
+        }
         let response = context.client.change_secrets(&self.request).await?;
+        split.iter().for_each(|text| render::warn(text));
         for service in &self.short_of_copies {
             copies::wait(context, service).await?;
         }
@@ -231,7 +237,17 @@ impl Change {
                         "{others} needs no restart; a change there stays even if this one fails"
                     ));
                 }
-                report_and_follow(context, &restarted, started, wait, IfDown::Fail).await
+                let code =
+                    report_and_follow(context, &restarted, started, wait, IfDown::Fail).await?;
+                if wait.wait && code == Exit::Done.code() {
+                    // The change has succeeded, even if no agent answers now.
+                    let services = context.service_statuses(&restarted).await.unwrap_or_default();
+                    services
+                        .iter()
+                        .filter_map(remainders::draining)
+                        .for_each(|it| render::warn(&it));
+                }
+                Ok(code)
             }
             None => {
                 context.printer.done(&self.without_restart(Revision(response.revision)));
