@@ -167,7 +167,10 @@ impl Planner<'_> {
                 host.ssh
             );
             if is_member || is_second_cluster {
-                return Err(host.refusal("it was removed, or has another CA or cluster", &advice));
+                return Err(host.refusal(
+                    "it was removed, or has another CA or cluster, and may serve old data",
+                    &advice,
+                ));
             }
             self.plan.notes.push(format!("{name} has left the fleet, but still runs: {advice}"));
             return Ok(());
@@ -187,7 +190,7 @@ impl Planner<'_> {
         if has_left {
             if replaces_ca || !has_majority || self.reference.agent.bans.is_none() {
                 return Err(host.refusal(
-                    "it can return only to a working fleet",
+                    "it can return only to a working fleet, and may serve old data meanwhile",
                     "power it off, and first recover the fleet without it",
                 ));
             }
