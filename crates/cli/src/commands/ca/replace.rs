@@ -60,6 +60,7 @@ pub(super) async fn run(context: &mut Context, args: &ReplaceCa) -> Result<u8, F
     }
     done.details.extend(locked_out(&plan));
     let done = done
+        .line("take new snapshots of the hosts: one restored from an earlier snapshot trusts the old CA, and serves its old data")
         .line("if a machine was stolen, also remove its SSH key from the hosts, and change the secrets")
         .next(format!("back up {}, and keep it secret", session.local.folder.display()));
     context.finish(&done)
