@@ -167,11 +167,16 @@ impl Fleet {
     pub fn claimed_moves(&self, host: &HostId) -> BTreeSet<ServiceName> {
         let mut moved = BTreeSet::new();
         for (name, service) in self.services.iter().filter(|(_, it)| it.data_host() == Some(host)) {
-            let members = self.hosts_declaring(name).filter(|(_, it)| it.excluded.is_none());
-            let claims = members.filter_map(|(_, it)| it.claim());
-            let latest =
-                claims.filter_map(|it| it.checkpoint.summary.safeguards.data_host.as_ref()).max();
-            if latest > service.data_host.as_ref() && latest.is_some_and(|it| it.host != *host) {
+            let mut others = self
+                .hosts_declaring(name)
+                .filter(|(other, it)| *other != host && it.excluded.is_none());
+            // Only a host that claims the data for itself runs a second copy.
+            let has_rival = others.any(|(other, it)| {
+                let claimed =
+                    it.claim().and_then(|it| it.checkpoint.summary.safeguards.data_host.as_ref());
+                claimed > service.data_host.as_ref() && claimed.is_some_and(|it| it.host == *other)
+            });
+            if has_rival {
                 moved.insert(name.clone());
             }
         }
