@@ -200,6 +200,11 @@ impl ServicePlanner<'_> {
                 && !host_service.is_transferring()
                 && host_service.is_drained_or_stopped(service);
         }
+        // A balancer that cannot be read usually recovers by itself.
+        let unverified = self.sightings.unverified.get(name);
+        if !host_service.is_out() && unverified.is_some_and(|hosts| hosts.contains(host)) {
+            return false;
+        }
         let is_granted_now =
             name == self.name && self.budget.holders.iter().any(|(holder, _)| holder == host);
         // An unavailable host needs no budget, so its wave can still update and possibly repair it.
