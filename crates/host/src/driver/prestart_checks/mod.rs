@@ -262,7 +262,10 @@ impl World {
             .collect();
         match before.iter().find(|listener| open_sockets.contains(&listener.socket)) {
             Some(listener) => Err(ProbeError::NotRun(checks::port_taken_message(listener))),
-            None => Ok(()),
+            None => {
+                self.context.lock().left_at_stop = None;
+                Ok(())
+            }
         }
     }
 }
