@@ -45,7 +45,9 @@ async fn start(mut fixture: TestFleet, keys: &str) -> Result<TestFleet> {
 
     fixture.fleet.start(1)?;
     let has_joined = |status: &StatusResponse| {
-        tests::host(status, "h2").is_some_and(|it| it.stands_by || it.current.is_some())
+        // Until it has the release, h2 does not know its folders.
+        tests::host(status, "h2")
+            .is_some_and(|it| (it.stands_by && !it.staged.is_empty()) || it.current.is_some())
     };
     fixture.wait_at(0, "h2 has joined", has_joined).await?;
     Ok(fixture)
