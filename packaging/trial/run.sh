@@ -11,6 +11,8 @@ if [ ! -d "$root" ]; then
     mmdebstrap --quiet --variant=minbase --include=curl,dbus,libpam-systemd,procps,python3,systemd-sysv bookworm "$root.part"
     mv "$root.part" "$root"
 fi
+# `systemd.run` would make the trial a part of default.target, which the drain's unit waits for.
+ln -sf /lib/systemd/system/multi-user.target "$root/etc/systemd/system/default.target"
 
 groups=
 for tree in /sys/fs/cgroup /sys/fs/cgroup/unified /sys/fs/cgroup/systemd; do
@@ -25,7 +27,8 @@ code=0
     done
     export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
     exec systemd-nspawn --quiet --directory="$root" --volatile=overlay --machine="$name" --private-network --register=no --keep-unit \
-        --bind="$folder:/trial" --console=read-only --boot systemd.show_status=no systemd.run=/trial/inside.sh
+        --bind="$folder:/trial" --console=read-only --boot systemd.show_status=no \
+        systemd.unit=kernel-command-line.target systemd.run=/trial/inside.sh
 ) || code=$?
 for group in $groups; do
     find "$group" -depth -type d -exec rmdir {} \;
