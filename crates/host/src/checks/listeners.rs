@@ -37,6 +37,11 @@ impl fmt::Display for Listener {
 }
 
 impl Listener {
+    /// The owner's name; empty if it is unknown.
+    pub(crate) fn program(&self) -> &str {
+        self.owner.as_ref().map_or("", |owner| &owner.name)
+    }
+
     /// The service that the owner belongs to, from its environment. Also searches the owner's
     /// ancestors, because nginx and php-fpm overwrite their environment.
     pub(super) fn service(&self) -> Option<ServiceName> {

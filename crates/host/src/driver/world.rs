@@ -1,7 +1,7 @@
 //! The adapters and settings with which the effects of one service's host machine are performed.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::SocketAddr,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
@@ -144,8 +144,7 @@ pub(super) struct ForeignListeners {
     pub(super) new_addresses: Vec<SocketAddr>,
     /// The foreign listeners right before the last start.
     pub(super) before_start: Vec<Listener>,
-    /// The sockets that outlived a lasting stop of the service, and so may be its own.
-    pub(super) left_at_stop: Option<BTreeSet<u64>>,
+    pub(super) stop: Option<super::prestart_checks::Stop>,
 }
 
 impl SideContext {

@@ -6,6 +6,8 @@
 //! listener appeared while the service was stopped. A listener that appears with a start
 //! (`docker run -p`, a systemd socket) belongs to the service.
 
+mod stops;
+
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use config::Definition;
@@ -20,6 +22,7 @@ use ports::{
 };
 use tokio::time::timeout;
 
+pub(super) use self::stops::Stop;
 use super::world::World;
 use crate::{
     checks::{self, Listener, process_variable},
@@ -199,33 +202,26 @@ impl World {
             .collect()
     }
 
-    /// Call it after a stop that no start follows, when another program may take the ports.
-    pub(super) fn record_remaining_listeners(&self) {
-        let mut listeners = checks::listeners_at(&self.context.addresses);
-        let mut foreign = self.context.lock();
-        listeners.retain(|it| foreign.before_start.iter().all(|known| known.socket != it.socket));
-        foreign.left_at_stop = Some(listeners.iter().map(|it| it.socket).collect());
-    }
-
     /// Records the foreign listeners on the ports that the service is about to use.
     ///
     /// # Errors
     /// This is the service's first start on this host, and a port is taken.
     pub(super) async fn record_foreign_listeners(&self) -> Result<(), Denied> {
-        let (is_first_start, mut addresses, left_at_stop) = {
+        let (is_first_start, mut addresses) = {
             let mut foreign = self.context.lock();
             foreign.before_start.clear();
             (
                 std::mem::take(&mut foreign.is_first_start),
                 std::mem::take(&mut foreign.new_addresses),
-                foreign.left_at_stop.take(),
             )
         };
-        let was_stopped = left_at_stop.is_some();
+        let stop = self.last_stop();
+        let was_stopped = stop.is_some();
         if was_stopped {
             addresses.clone_from(&self.context.addresses);
         }
         if addresses.is_empty() || !self.needs_port() {
+            self.forget_stop();
             return Ok(());
         }
 
@@ -235,10 +231,15 @@ impl World {
         })
         .await
         .unwrap_or_default();
-        if let Some(own) = left_at_stop.filter(|_| !is_first_start) {
-            listeners.retain(|it| !own.contains(&it.socket));
-            // This start will fail, and the next one must notice the listener again.
-            self.context.lock().left_at_stop = (!listeners.is_empty()).then_some(own);
+        if let Some(mut stop) = stop {
+            listeners.retain(|it| is_first_start || !stop.has_left(it));
+            if listeners.is_empty() {
+                self.forget_stop();
+            } else {
+                // This start will fail, and the next one must notice the listener again.
+                stop.foreign = listeners.iter().map(|it| it.socket).collect();
+                self.save_stop(stop);
+            }
         }
         if let Some(listener) = listeners.first().filter(|_| is_first_start) {
             return Err(Denied::Fault(ObservedFault {
@@ -252,21 +253,20 @@ impl World {
 
     /// Fails if a foreign listener from before the start would answer the probe.
     pub(super) fn check_foreign_listeners(&self) -> Result<(), ProbeError> {
-        let before = self.context.lock().before_start.clone();
-        if before.is_empty() {
+        let mut foreign = self.last_stop().unwrap_or_default().foreign;
+        foreign.extend(self.context.lock().before_start.iter().map(|it| it.socket));
+        if foreign.is_empty() {
             return Ok(());
         }
-        let open_sockets: BTreeSet<u64> = checks::listeners_at(&self.context.addresses)
-            .iter()
-            .map(|listener| listener.socket)
-            .collect();
-        match before.iter().find(|listener| open_sockets.contains(&listener.socket)) {
-            Some(listener) => Err(ProbeError::NotRun(checks::port_taken_message(listener))),
-            None => {
-                self.context.lock().left_at_stop = None;
-                Ok(())
-            }
+
+        let mut open = checks::listeners_at(&self.context.addresses).into_iter();
+        if let Some(listener) = open.find(|it| foreign.contains(&it.socket)) {
+            let listener = checks::with_owner(listener);
+            return Err(ProbeError::NotRun(checks::port_taken_message(&listener)));
         }
+        self.context.lock().before_start.clear();
+        self.forget_stop();
+        Ok(())
     }
 }
 

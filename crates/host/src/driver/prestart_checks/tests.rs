@@ -139,6 +139,42 @@ async fn listener_is_foreign_only_if_it_appeared_after_a_stop() {
 }
 
 #[tokio::test]
+async fn stop_is_remembered_after_a_restart_of_the_agent() {
+    let state = tempfile::tempdir().unwrap();
+    let web = "web".parse().unwrap();
+    std::fs::create_dir_all(crate::ledger::service_dir(state.path(), &web)).unwrap();
+    let own = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = own.local_addr().unwrap();
+    let restart = async || {
+        let mut world = world(address).await;
+        world.definitions.service = Some(web.clone());
+        world.context = Arc::new(SideContext::new("/".into(), state.path().into(), vec![address]));
+        world
+    };
+    let is_taken = async || {
+        let world = restart().await;
+        world.record_foreign_listeners().await.unwrap();
+        world.check_foreign_listeners().is_err()
+    };
+
+    restart().await.record_remaining_listeners();
+    assert!(!is_taken().await, "the socket has outlived the stop");
+
+    close(own);
+    restart().await.record_remaining_listeners();
+    let other = TcpListener::bind(address).unwrap();
+    assert!(is_taken().await);
+    assert!(restart().await.check_foreign_listeners().is_err(), "the start is remembered too");
+    restart().await.record_remaining_listeners();
+    assert!(is_taken().await, "a second stop does not adopt the socket");
+
+    close(other);
+    assert!(!is_taken().await);
+    let _own = TcpListener::bind(address).unwrap();
+    assert!(!is_taken().await, "the socket came with a start");
+}
+
+#[tokio::test]
 async fn a_hung_check_is_not_run_a_second_time() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let world = world(listener.local_addr().unwrap()).await;
