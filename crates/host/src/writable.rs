@@ -9,6 +9,7 @@
 //! each one under a temporary name, before the service has access.
 
 pub(crate) mod assets;
+mod disks;
 mod image;
 mod ownership;
 mod parent;
@@ -29,7 +30,7 @@ use config::Definition;
 use model::{Release, ReleaseId, ServiceName};
 use ports::supervisor::Account;
 
-pub(crate) use self::image::target_of;
+pub(crate) use self::{disks::mount_points, image::target_of};
 use crate::{
     data::{self, Data},
     images::{Image, Images},
@@ -122,6 +123,7 @@ impl Folders<'_> {
         for folder in &definition.persistent {
             self.create_persistent(release, root, folder, definition)?;
         }
+        self.record_disks(definition);
         let is_outermost = |folder: &&&PathBuf| {
             !service_folders.iter().any(|outer| outer != *folder && folder.starts_with(outer))
         };
@@ -192,6 +194,7 @@ impl Folders<'_> {
         self.data()
             .obstacle(&definition.persistent)
             .or_else(|| self.data().broken_link(self.state, &definition.persistent))
+            .or_else(|| self.missing_disk(definition))
             .or_else(shared)
             .or_else(|| self.ownership_obstacle(definition))
     }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -18,7 +18,7 @@ use crate::{
     driver::World,
     images::Images,
     resolved::{ResolvedService, Runtime},
-    writable::{Folders, replaced_link, target_of},
+    writable::{Folders, mount_points, replaced_link, target_of},
 };
 
 /// A persistent folder, as one service lists it.
@@ -67,12 +67,11 @@ impl Folder {
     pub fn check_replaceable(&self) -> io::Result<()> {
         self.check_route(&self.entry, data::MAX_LINKS)?;
 
-        let mounts = fs::read("/proc/self/mountinfo")?;
-        for line in String::from_utf8_lossy(&mounts).lines() {
-            let point = line.split(' ').nth(4).unwrap_or_default().replace("\\040", " ");
-            if Path::new(&point).starts_with(&self.path) {
+        for point in mount_points()? {
+            if point.starts_with(&self.path) {
                 return Err(io::Error::other(format!(
-                    "{point} is a mount point, so it cannot be replaced; mount the disk elsewhere, and make {} a link to a folder on it",
+                    "{} is a mount point, so it cannot be replaced; mount the disk elsewhere, and make {} a link to a folder on it",
+                    point.display(),
                     self.entry.display()
                 )));
             }
@@ -214,6 +213,7 @@ impl World {
         self.with_folders(|folders, ResolvedService { release, definition, .. }| {
             if let Some(why) =
                 replaced_link(folders.state, folders.service, &release.id, definition)
+                    .or_else(|| folders.missing_disk(definition))
             {
                 return Err(io::Error::other(why));
             }

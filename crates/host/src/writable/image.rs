@@ -122,6 +122,9 @@ impl Folders<'_> {
                 atomicfile::sync_parent(&source)?;
             }
         }
+        if is_starting {
+            self.record_disks(definition);
+        }
         Ok(())
     }
 

@@ -225,3 +225,93 @@ async fn unlabelled_archive_is_named_before_anything_stops() -> Result<()> {
     assert!(!expect(&fixture, "events", 0).await?.contains("restore"));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn missing_disk_is_neither_served_nor_saved() -> Result<()> {
+    tests::with_own_mounts(async || {
+        let fixture =
+            start(TestFleet::headless(1, "")?, &format!("{IDLE}\ndata = 'exclusive'")).await?;
+        let folder = stored(&fixture, 0, "");
+        let disk = fixture.dir().join("disk");
+        fs::create_dir(&disk)?;
+        fs::write(disk.join("page"), "kept")?;
+        let mount = async || {
+            let status =
+                Command::new("mount").arg("--bind").args([&disk, &folder]).status().await?;
+            ensure!(status.success());
+            Ok(())
+        };
+        mount().await?;
+        run_ok(&fixture, &[0], "restart --wait").await?;
+
+        run_ok(&fixture, &[0], "stop web --reason test --wait").await?;
+        ensure!(Command::new("umount").arg(&folder).status().await?.success());
+        let save = format!("data save web --to {} --yes", fixture.dir().join("web.tar").display());
+        let error = run_ok(&fixture, &[0], &save).await.err().context("the save succeeded")?;
+        assert!(format!("{error:#}").contains("mount that disk"), "{error:#}");
+        run_ok(&fixture, &[0], "start web").await?;
+        wait_for_output(&fixture, "status", "mount that disk").await?;
+        assert!(tests::service_pids(&fixture.fleet.agents[0]).is_empty());
+
+        mount().await?;
+        poll_until("the check passes", async || {
+            run_ok(&fixture, &[0], "status --check").await.ok()
+        })
+        .await?;
+        run_ok(&fixture, &[0], &save).await?;
+        ensure!(Command::new("umount").arg("--lazy").arg(&folder).status().await?.success());
+        Ok(())
+    })
+    .await
+}
+
+/// These are the steps that `recover --from` prints for a renamed service.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn drained_host_gets_its_data_before_the_first_start() -> Result<()> {
+    let mut fixture = TestFleet::headless(1, "")?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
+        .replace("probe = { kind = \"http\", path = \"/healthz\" }", "")?;
+    fixture.fleet.start_all()?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
+    wait_for_output(&fixture, "status web --details", "h1").await?;
+    fixture.set_policy("").await?;
+
+    let root = fixture.dir().join("release");
+    fs::create_dir_all(fixture.dir().join("storage"))?;
+    fs::write(fixture.dir().join("storage/page"), "old")?;
+    let mut tar = Command::new("tar");
+    ensure!(
+        tar.args(["-cf", "old.tar", "storage"])
+            .current_dir(fixture.dir())
+            .status()
+            .await?
+            .success()
+    );
+    fs::create_dir(&root)?;
+    let command =
+        "['sh', '-c', 'cat storage/page >> storage/seen || touch storage/empty; exec sleep 1000']";
+    fs::write(
+        root.join("deployinator.toml"),
+        format!(
+            "version = 1\n[service.web]\npersistent = ['storage']\ndata = 'exclusive'\ncommand = {command}"
+        ),
+    )?;
+
+    run_ok(&fixture, &[0], "hosts drain h1 --service web --wait").await?;
+    run_ok(&fixture, &[0], &format!("push {}", root.display())).await?;
+    let archive = fixture.dir().join("old.tar");
+    let restore = format!("data restore web --from {} --yes", archive.display());
+    poll_until("the host has the release", async || run_ok(&fixture, &[0], &restore).await.ok())
+        .await?;
+    assert!(!stored(&fixture, 0, "seen").exists());
+
+    run_ok(&fixture, &[0], "hosts admit h1 --service web").await?;
+    poll_until("the service reads its data", async || {
+        fs::read_to_string(stored(&fixture, 0, "seen")).ok().filter(|it| it == "old")
+    })
+    .await?;
+    Ok(())
+}
