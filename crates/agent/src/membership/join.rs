@@ -131,7 +131,7 @@ async fn start_membership(
             outdated_voter::watch(context.clone(), link.clone())
         }));
     tasks.spawn(runner.run("moved data".into(), |_| {
-        moved_data::watch(context.clone(), link.clone(), enrolled.clone())
+        moved_data::watch(context.clone(), link.clone(), enrolled.clone(), received.clone())
     }));
     tasks.spawn(runner.run("checkpoints".into(), |task| {
         checkpoints::run(task, context.clone(), link.clone(), received, obeyed)
@@ -190,7 +190,7 @@ async fn start_membership(
                 context.clone(),
                 link.clone(),
                 distribution.clone(),
-                assignment_receiver,
+                assignment_receiver.clone(),
                 running.clone(),
                 |settings, message| Box::pin(notifications::send_from_host(settings, message)),
             ),
@@ -210,6 +210,7 @@ async fn start_membership(
                 context.clone(),
                 link.clone(),
                 running.clone(),
+                assignment_receiver.clone(),
                 status_changed,
             ),
         )

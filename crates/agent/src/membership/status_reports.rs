@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use model::ServiceName;
+use model::{ServiceName, fleet::Assignment};
 use tokio::sync::{Notify, watch};
 use tracing::error;
 
@@ -90,6 +90,7 @@ pub(crate) async fn send(
     context: Arc<Context>,
     link: Link,
     running: watch::Receiver<RunningServices>,
+    assignments: watch::Receiver<Arc<Assignment>>,
     status_changed: Arc<Notify>,
 ) {
     let interval = context.settings.timers.sighting;
@@ -106,13 +107,9 @@ pub(crate) async fn send(
             profile = own_profile(&context, &running_services);
             open_ports.refresh(&running_services);
             profile.notices.extend_from_slice(open_ports.notices());
-            let fleet = link.node().state().borrow().clone();
+            let assignment = assignments.borrow().clone();
             let state = context.state.path();
-            profile.notices.extend(services::missed_migrations::notices(
-                &fleet,
-                link.host(),
-                state,
-            ));
+            profile.notices.extend(services::missed_migrations::notices(&assignment, state));
         }
         let report = |(service, it): (&ServiceName, &RunningService)| {
             let mut sighting = it.drainable.sighting.borrow().clone()?;

@@ -45,7 +45,10 @@ pub use self::{
         keyring::{KeyChange, Keyring},
         tickets::{Ticket, Tickets},
     },
-    assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep},
+    assignment::{
+        AssignedData, Assignment, ChangeGrant, LocalMigration, MigrationGrant, ServiceAssignment,
+        TaskStep,
+    },
     cluster::{
         adoption::{Adoption, UNPROVEN_MIGRATION},
         checkpoint::{Checkpoint, Holdings, Safeguards, Summary},

@@ -11,7 +11,10 @@ use std::{
 };
 
 use api::v1::HoldsResponse;
-use model::{ServiceName, fleet::DataHost};
+use model::{
+    ServiceName,
+    fleet::{Assignment, DataHost},
+};
 use tokio::sync::watch;
 
 use super::survey::{self, SurveyResponse};
@@ -19,7 +22,12 @@ use crate::{cluster::link::Link, context::Context, membership::checkpoints};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) async fn watch(context: Arc<Context>, link: Link, enrolled: watch::Receiver<bool>) {
+pub(crate) async fn watch(
+    context: Arc<Context>,
+    link: Link,
+    enrolled: watch::Receiver<bool>,
+    assignments: watch::Receiver<Arc<Assignment>>,
+) {
     let has_leader = || *enrolled.borrow() && follows_leader(&link);
     loop {
         let mut moved = context.moved_data.borrow().clone();
@@ -27,7 +35,9 @@ pub(crate) async fn watch(context: Arc<Context>, link: Link, enrolled: watch::Re
             moved.extend(find_moves(&context, &link).await);
         }
         if has_leader() {
-            moved = link.node().state().borrow().claimed_moves(link.host());
+            let assignment = assignments.borrow().clone();
+            let contested = assignment.data.iter().filter(|(_, it)| it.has_rival);
+            moved = contested.map(|(name, _)| name.clone()).collect();
         }
         context.moved_data.send_if_modified(|known| std::mem::replace(known, moved) != *known);
         host::clock::tick(INTERVAL).await;

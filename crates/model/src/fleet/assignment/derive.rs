@@ -118,7 +118,12 @@ impl Fleet {
         });
         let summary =
             |name: &ServiceName| Some((name.clone(), self.summary(self.services.get(name)?)));
+        let data = |name: &ServiceName| {
+            let (data_host, data) = self.assigned_data(name)?;
+            (data_host == host).then(|| (name.clone(), data))
+        };
         Assignment {
+            data: record.services.keys().filter_map(data).collect(),
             summaries: record
                 .services
                 .keys()
@@ -206,6 +211,10 @@ impl Fleet {
             if self.is_served(name) != before.is_served(name) {
                 let affected = self.hosts_declaring(name).filter(|(_, it)| has_outage(it));
                 hosts.extend(affected.map(|(host, _)| host));
+            }
+            let (new, old) = (self.assigned_data(name), before.assigned_data(name));
+            if new != old {
+                hosts.extend(new.into_iter().chain(old).map(|(host, _)| host));
             }
             if self.has_several_hosts(name) != before.has_several_hosts(name) {
                 let affected = self

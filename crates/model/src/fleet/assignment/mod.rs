@@ -1,6 +1,7 @@
 //! A host's instructions: the only part of the replicated state that the host acts on.
 
 mod assets;
+mod data;
 mod derive;
 
 use std::{
@@ -10,6 +11,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use self::data::{AssignedData, LocalMigration};
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
     fleet::{
@@ -75,6 +77,9 @@ pub struct Assignment {
     /// The services whose data is on another host.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub standby: BTreeSet<ServiceName>,
+    /// Facts about the services whose data is on this host. Older agents omit this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub data: BTreeMap<ServiceName, AssignedData>,
     /// The removed services that the host is to delete.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<ServiceName, AssignedRemoval>,

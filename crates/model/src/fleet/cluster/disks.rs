@@ -3,10 +3,7 @@
 //!
 //! The newer disk does not win by itself, because a compromised host could then choose releases.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -159,28 +156,6 @@ impl Fleet {
     /// The topics in which a host's saved state differs from the service's.
     pub(crate) fn differences(&self, service: &Service, holdings: &Holdings) -> Vec<&'static str> {
         holdings.checkpoint.summary.differences(&self.summary(service))
-    }
-
-    /// P27: the services whose data `host` will lose to another host, whichever choice ends their
-    /// claims.
-    #[must_use]
-    pub fn claimed_moves(&self, host: &HostId) -> BTreeSet<ServiceName> {
-        let mut moved = BTreeSet::new();
-        for (name, service) in self.services.iter().filter(|(_, it)| it.data_host() == Some(host)) {
-            let mut others = self
-                .hosts_declaring(name)
-                .filter(|(other, it)| *other != host && it.excluded.is_none());
-            // Only a host that claims the data for itself runs a second copy.
-            let has_rival = others.any(|(other, it)| {
-                let claimed =
-                    it.claim().and_then(|it| it.checkpoint.summary.safeguards.data_host.as_ref());
-                claimed > service.data_host.as_ref() && claimed.is_some_and(|it| it.host == *other)
-            });
-            if has_rival {
-                moved.insert(name.clone());
-            }
-        }
-        moved
     }
 
     /// Lets the hosts of earlier clusters follow this log without a question. Call it after the

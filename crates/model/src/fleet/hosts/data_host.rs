@@ -55,8 +55,7 @@ impl Service {
     }
 
     /// Whether `host` has been the data host since before `revision`.
-    #[must_use]
-    pub fn had_data_host(&self, host: &HostId, revision: Revision) -> bool {
+    pub(in crate::fleet) fn had_data_host(&self, host: &HostId, revision: Revision) -> bool {
         self.data_host.as_ref().is_some_and(|it| it.host == *host && it.since.revision < revision)
     }
 }
