@@ -20,11 +20,12 @@ use crate::{
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a first release waits for the fleet level to rise, or for a voter to propose.
-const WAIT_LIMIT: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const WAIT_LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after a refusal. It is long, because each attempt adds a log entry, and the cause may
 /// last for days.
 pub(crate) const REFUSED_PAUSE: Duration = Duration::from_secs(30);
+const NOT_APPLIED: &str = "no voter has applied it; see the voters' logs";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FirstPolicyError {
@@ -79,7 +80,7 @@ pub(crate) async fn apply(
         } else if link.node().state().borrow().level < since::FIRST_POLICIES {
             break;
         } else {
-            let why = "no voter has applied it; see the voters' logs".into();
+            let why = NOT_APPLIED.into();
             return Err(FirstPolicyError::Unusable { service: service.clone(), why });
         }
     }
@@ -130,6 +131,14 @@ async fn propose(
     match link.propose(mutation, PROPOSAL_TIMEOUT).await? {
         (_, Reply::Refused(refusal)) => Err(unusable(refusal.to_string())),
         _ => Ok(Progress::Done),
+    }
+}
+
+/// Why a new service would lack this host's first policy. `None` if there is none to apply.
+pub(crate) fn absence_cause(settings: &Settings, service: &ServiceName) -> Option<String> {
+    match read(settings.services.get(service)?.first_policy.as_deref()?) {
+        Ok(policy) => (policy != Policy::default()).then(|| NOT_APPLIED.to_owned()),
+        Err(why) => Some(why),
     }
 }
 

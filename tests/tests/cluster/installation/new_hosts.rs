@@ -4,7 +4,7 @@ use std::{fs, process::Stdio};
 
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
-use tests::{TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
+use tests::{AgentCommand, TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
 use tokio::process::Command;
 
 /// Runs `deployinatord check --connect` on the first host.
@@ -51,6 +51,25 @@ async fn first_policy_applies_before_the_first_release() -> Result<()> {
         "the push's policy should replace the first policy"
     );
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn agent_without_the_first_policy_refuses_the_first_push() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let line = format!("first_policy = {:?}\n", folder.path().join("missing.toml"));
+    let mut fixture = TestFleet::with_service_config(2, &line).await?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
+        .replace(&line, "")?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.wait_until_formed().await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
+
+    let push = format!("push {}", fixture.release(&Recipe::good("r1"))?);
+    expect_exit(&fixture, &[], 0, &push, (5, "missing.toml")).await?;
+    fixture.set_policy("").await?;
+    run_ok(&fixture, &[0], &push).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -24,6 +24,7 @@ use crate::{
     cluster::link::{Link, VERSION},
     context::Context,
     membership::recorded_sites,
+    services::first_policy,
     status::dropped_folders,
 };
 
@@ -144,6 +145,13 @@ impl Dispatcher {
         settings.extend(lost_data_warning(self.context(), link, &status, service, release));
         let answers: Answers = answers.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;
+        if let Some(why) = answers.values().find_map(|it| it.first_policy.clone())
+            && push.policy.is_none()
+            && fleet.fleet_level >= model::fleet::since::FIRST_POLICIES
+            && status.completed.is_none()
+        {
+            Box::pin(self.await_hosts_policy(service, why)).await?;
+        }
         let job_changes = v1::Release::from(release.clone())
             .job_changes(status.completed.as_ref(), service.as_str());
         let is_deployed = status.completed.as_ref().is_some_and(|it| it.id == release.id.as_str());
@@ -285,6 +293,7 @@ pub(crate) async fn check_local(
         v1::CheckDefinitionResponse {
             obstacle,
             warnings,
+            first_policy: first_policy::absence_cause(&settings, &name),
             exposed_ports: exposed.into_iter().map(u32::from).collect(),
         }
     };

@@ -1,8 +1,13 @@
 //! Refuses mistakes in a new policy before it is proposed. The fleet itself decides who may change
 //! a policy with gates.
 
-use api::{Exit, refusal};
-use model::{Policy, ServiceName, fleet::Rights, policy::DEFAULTS};
+use api::{Call, Exit, refusal, v1};
+use model::{
+    Policy, ServiceName,
+    fleet::{Rights, Service},
+    policy::DEFAULTS,
+};
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::{dispatch::Dispatcher, refusals, staleness::stale};
@@ -61,13 +66,40 @@ impl Dispatcher {
             Err(FirstPolicyError::Link(error)) => {
                 Err(refusals::no_quorum(&error.to_string(), &stale(&membership).await))
             }
-            Err(error) => {
-                let hint = format!(
-                    "correct that file on the hosts, or set a policy first: `deployinator policy set FILE --service {service}`"
-                );
-                Err(refusal::rejected(error.to_string(), Some(&hint)))
-            }
+            Err(error) => Err(refuse_first_push(service, &error)),
         }
+    }
+
+    /// Waits for a first policy that this agent could not check, because it lacks a replica or the
+    /// service. `why` is from a host that has the file.
+    pub(super) async fn await_hosts_policy(
+        &self,
+        service: &ServiceName,
+        why: String,
+    ) -> Result<(), Status> {
+        let deadline = Instant::now() + first_policy::WAIT_LIMIT;
+        while self.accepts_first_policy(service).await? {
+            if Instant::now() >= deadline {
+                let error = FirstPolicyError::Unusable { service: service.clone(), why };
+                return Err(refuse_first_push(service, &error));
+            }
+            sleep(first_policy::RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn accepts_first_policy(&self, service: &ServiceName) -> Result<bool, Status> {
+        let membership = self.membership()?;
+        if membership.link.has_replica() {
+            let fleet = membership.link.node().state().borrow().clone();
+            return Ok(fleet.services.get(service).is_none_or(Service::accepts_first_policy));
+        }
+
+        let request = v1::HistoryRequest { service: service.to_string(), limit: 1, brief: true };
+        let history =
+            Box::pin(self.query_history(self.internal_call(Call::History, request))).await?;
+        let policy = self.stored_policy(service).await?.unwrap_or_default();
+        Ok(history.rollouts.is_empty() && policy == Policy::default())
     }
 
     async fn stored_policy(&self, service: &ServiceName) -> Result<Option<Policy>, Status> {
@@ -80,6 +112,13 @@ impl Dispatcher {
         let status = Box::pin(self.own_status(Some(service.to_string()))).await?;
         Ok(status.service(service.as_str()).and_then(|known| known.policy.clone()?.try_into().ok()))
     }
+}
+
+fn refuse_first_push(service: &ServiceName, error: &FirstPolicyError) -> Status {
+    let hint = format!(
+        "correct that file on the hosts, or set a policy first: `deployinator policy set FILE --service {service}`"
+    );
+    refusal::rejected(error.to_string(), Some(&hint))
 }
 
 /// The policy's keys that clients before 0.3.0 cannot send. `schema_of` is not listed, because
