@@ -199,11 +199,12 @@ impl Recovery<'_> {
             return Ok(());
         }
 
+        let target = format!("{} --service {name}", self.host);
         let mut next = format!("push its release, or drop it: `deployinator remove {name}`");
         for archive in &self.backup.index.archives {
             if !archive.services.iter().any(|it| services.contains(it)) {
                 next += &format!(
-                    ". If it is the former {}, restore its data after the push: `deployinator data restore {name} --from {}`",
+                    ". If it is the former {}, do not let it start empty; instead: `deployinator hosts drain {target} --wait`, push without --wait, `deployinator data restore {name} --from {}`, and `deployinator hosts admit {target}`",
                     join(&archive.services),
                     self.backup.path.join(&archive.file).display()
                 );
