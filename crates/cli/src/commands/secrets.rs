@@ -239,13 +239,13 @@ impl Change {
                 }
                 let code =
                     report_and_follow(context, &restarted, started, wait, IfDown::Fail).await?;
-                if wait.wait && code == Exit::Done.code() {
+                if wait.until().is_some() && code == Exit::Done.code() {
                     // The change has succeeded, even if no agent answers now.
-                    let services = context.service_statuses(&restarted).await.unwrap_or_default();
-                    services
-                        .iter()
-                        .filter_map(remainders::draining)
-                        .for_each(|it| render::warn(&it));
+                    let warnings = match context.service_statuses(&restarted).await {
+                        Ok(services) => services.iter().filter_map(remainders::draining).collect(),
+                        Err(_) => vec![remainders::MAY_DRAIN.to_owned()],
+                    };
+                    warnings.iter().for_each(|it| render::warn(it));
                 }
                 Ok(code)
             }

@@ -3,6 +3,8 @@
 use api::v1::{RolloutKind, RolloutWord, ServiceStatus};
 use model::secrets::list;
 
+pub(super) const MAY_DRAIN: &str = "old processes may still drain; keep the previous values valid until `deployinator status` shows none";
+
 /// A push applies staged changes only in the services in which it has not begun.
 pub(super) fn split_push(services: &[ServiceStatus]) -> Option<String> {
     let takes_staged = |service: &&ServiceStatus| {
@@ -12,10 +14,12 @@ pub(super) fn split_push(services: &[ServiceStatus]) -> Option<String> {
         })
     };
     let (early, late): (Vec<_>, Vec<_>) = services.iter().partition(takes_staged);
+    let flags: Vec<_> = late.iter().map(|it| format!("--service {}", it.service)).collect();
     let late = late.first().map(|_| list(late.iter().map(|it| &it.service)))?;
     let early = early.first().map(|_| list(early.iter().map(|it| &it.service)))?;
     Some(format!(
-        "the open push applies this to {early}, but not to {late}. To give all the same values, run `deployinator secrets apply` after it"
+        "the open push applies this to {early}, but not to {late}. To give all the same values, run this after it: `deployinator secrets apply {}`",
+        flags.join(" ")
     ))
 }
 
@@ -50,6 +54,7 @@ mod tests {
         assert_eq!(split_push(&[web.clone(), pushed("worker", RolloutWord::Staging)]), None);
         let text = split_push(&[web, pushed("worker", RolloutWord::Migrating)]).unwrap();
         assert!(text.contains("to web, but not to worker"), "{text}");
+        assert!(text.ends_with("secrets apply --service worker`"), "{text}");
     }
 
     #[test]
