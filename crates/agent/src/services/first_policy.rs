@@ -25,7 +25,8 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after a refusal. It is long, because each attempt adds a log entry, and the cause may
 /// last for days.
 pub(crate) const REFUSED_PAUSE: Duration = Duration::from_secs(30);
-const NOT_APPLIED: &str = "no voter has applied it; see the voters' logs";
+const NOT_APPLIED: &str =
+    "no voter has applied it; check that the voters have this key, and see their logs";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FirstPolicyError {
