@@ -245,7 +245,7 @@ async fn missing_disk_is_neither_served_nor_saved() -> Result<()> {
         mount().await?;
         run_ok(&fixture, &[0], "restart --wait").await?;
 
-        run_ok(&fixture, &[0], "stop web --reason test --wait").await?;
+        run_ok(&fixture, &[0], "stop web --reason test --wait --yes").await?;
         ensure!(Command::new("umount").arg(&folder).status().await?.success());
         let save = format!("data save web --to {} --yes", fixture.dir().join("web.tar").display());
         let error = run_ok(&fixture, &[0], &save).await.err().context("the save succeeded")?;
