@@ -18,6 +18,7 @@ use crate::cluster::link::{Link, VERSION};
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(300), max: Duration::from_secs(2) };
 /// How often to check that this node is still a member.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const REPLAY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How often to try to return to this host's preferred relay.
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// A stream without a message for this long is dead. Members send at least three messages per
@@ -63,6 +64,11 @@ async fn from_replica(link: &Link, sender: &Publisher) {
     let mut state = link.node().state();
     // The cluster can drop this node without notifying it, which leaves the replica stale.
     while link.is_member() {
+        // A restored disk has no record of the past grants in its log, and would take them again.
+        if link.node().is_replaying() {
+            clock::tick(REPLAY_CHECK_INTERVAL).await;
+            continue;
+        }
         let assignment = state.borrow_and_update().assignment(link.host());
         publish(link, sender, assignment);
         // Save the current members for use if this node is removed from the cluster. It would not
