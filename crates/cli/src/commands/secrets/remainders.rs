@@ -14,12 +14,12 @@ pub(super) fn split_push(services: &[ServiceStatus]) -> Option<String> {
         })
     };
     let (early, late): (Vec<_>, Vec<_>) = services.iter().partition(takes_staged);
-    let flags: Vec<_> = late.iter().map(|it| format!("--service {}", it.service)).collect();
+    let names: Vec<_> = late.iter().map(|it| it.service.as_str()).collect();
     let late = late.first().map(|_| list(late.iter().map(|it| &it.service)))?;
     let early = early.first().map(|_| list(early.iter().map(|it| &it.service)))?;
     Some(format!(
-        "the open push applies this to {early}, but not to {late}. To give all the same values, run this after it: `deployinator secrets apply {}`",
-        flags.join(" ")
+        "the open push applies this to {early}, but not to {late}. To give all the same values, run this after it: `deployinator secrets apply --service {}`",
+        names.join(" --service ")
     ))
 }
 
