@@ -258,8 +258,9 @@ async fn closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()
 
         // The health checks of h2 still pass, so Caddy keeps trying it.
         firewall("tcp dport 8080 reject with tcp reset")?;
-        for _ in 0..12 {
-            ensure!(internet.post(SITE)? == "one 200");
+        for number in 1..=12 {
+            let response = internet.post(SITE)?;
+            ensure!(response == "one 200", "request {number}: {response}");
         }
         firewall("accept")?;
         assert_contains(&internet.post(&format!("{SITE}cut"))?, &[" 503"])?;
