@@ -216,7 +216,12 @@ async fn fork_flag_daemonizes_with_grandchildren() {
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).await.unwrap();
     let address = line.trim().strip_prefix("r7 listens on ").unwrap().parse().unwrap();
     assert_eq!(get(address, "/").await, (200, format!("r7 on {host}\n")));
-    assert_eq!(guard.pids().len(), 3, "the service and two descendants");
+
+    // A process shows an empty environment while it is in `exec`.
+    wait_for("the service and two descendants", || async {
+        (guard.pids().len() == 3).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
