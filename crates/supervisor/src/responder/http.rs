@@ -40,7 +40,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// State shared by the handlers of health checks and of the agent's requests.
 pub(super) struct Shared {
     state: Mutex<State>,
-    probes: Probes,
+    pub(super) probes: Probes,
     listed: Arc<Semaphore>,
     unlisted: Arc<Semaphore>,
 }

@@ -83,6 +83,17 @@ impl Probes {
             None => Err(ProbeFailure::TimedOut("no answer yet".to_owned())),
         }
     }
+
+    /// Discards a port's passed probe. The port's next process can be admitted within `SUCCESS_TTL`,
+    /// and would get requests before it listens.
+    pub(super) fn discard_success(&self, port: u16) {
+        let mut probes = self.0.lock().expect("no panic under this lock");
+        let has_failed =
+            |latest: &watch::Sender<Latest>| matches!(latest.borrow().finished, Some((_, Err(_))));
+        if !probes.get(&port).is_some_and(has_failed) {
+            probes.remove(&port);
+        }
+    }
 }
 
 async fn run(probe: Option<ProbeSpec>, address: SocketAddr, latest: watch::Sender<Latest>) {

@@ -84,7 +84,7 @@ async fn serve(dir: &Path) -> io::Result<()> {
         let shared =
             shared.get_or_insert_with(|| Shared::new(State::open(dir, listen, settings.clone())));
         shared.state().settings = settings;
-        let reply = apply(&mut shared.state(), &action);
+        let reply = apply(shared, &action);
         // If the agent has exited, it repeats the request after its restart.
         let _ = protocol::send(&mut stream, &reply).await;
         match action {
@@ -124,10 +124,14 @@ async fn read_request(
     }
 }
 
-fn apply(state: &mut State, action: &Action) -> Reply {
+fn apply(shared: &Shared, action: &Action) -> Reply {
+    let mut state = shared.state();
     match action {
         Action::Admit(port) => state.admit(*port),
-        Action::Drain(port) => state.drain(*port)?,
+        Action::Drain(port) => {
+            state.drain(*port)?;
+            shared.probes.discard_success(*port);
+        }
         Action::Forget(port) => state.forget(*port),
         Action::Probed { port, failure } => state.record_probe(*port, failure.clone()),
         Action::TimedOut(port) => state.record_timeout(*port),

@@ -43,6 +43,20 @@ async fn target_passes_only_while_it_is_admitted_and_healthy() {
 }
 
 #[tokio::test]
+async fn restarted_target_does_not_inherit_a_passed_probe() {
+    let fixture = Fixture::new().await;
+    let client = fixture.client();
+    let [one, _] = fixture.targets();
+    client.join(&one).await.unwrap();
+    assert_eq!(fixture.check_once(Some(&one)).await, OK);
+
+    client.leave(&one).await.unwrap();
+    fixture.set_healthy(&one, false);
+    client.join(&one).await.unwrap();
+    assert_eq!(fixture.check_once(Some(&one)).await, UNAVAILABLE);
+}
+
+#[tokio::test]
 async fn responder_restart_keeps_admissions_and_drains() {
     let mut fixture = Fixture::new().await;
     let [one, two] = fixture.targets();
