@@ -137,6 +137,30 @@ async fn assert_uninstall_keeps_data(user: &Workstation) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn setup_names_a_damaged_acme_account() -> Result<()> {
+    const DATA: &str = "/var/lib/caddy/.local/share/caddy";
+    run_scenario(1, async |user: &mut Workstation| {
+        let _internet = Internet::start(user, 0).await?;
+        let site = format!("h1 --service web --port 8080 --domain {DOMAIN} {ACME} --install");
+        user.setup(&site, 0).await?;
+
+        user.shell(
+            0,
+            &format!("for file in {DATA}/acme/*/users/*/*.json; do echo }} >> $file; done"),
+        )?;
+        let command = format!("--domain {DOMAIN},www.{DOMAIN}");
+        assert_contains(&user.setup(&command, 1).await?, &["rename the folder `acme`", DATA])?;
+
+        user.shell(0, &format!("mv {DATA}/acme {DATA}/acme.damaged"))?;
+        assert_contains(
+            &user.setup(&command, 0).await?,
+            &[&format!("www.{DOMAIN} has a certificate")],
+        )
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn site_is_added_to_an_existing_caddy() -> Result<()> {
     const EXISTING_CADDYFILE: &str = "http://blog.example.com {\n\trespond blog\n}\nhttps://www.shop.example.com {\n\ttls internal\n}\n";
     run_scenario(2, async |user: &mut Workstation| {

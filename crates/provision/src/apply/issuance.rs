@@ -134,6 +134,14 @@ impl Issuance<'_> {
             return "wait until the CA's rate limit has passed; then run the same command again"
                 .to_owned();
         }
+        if is_account_damaged(report) {
+            return format!(
+                "Caddy's account with the CA is damaged. To get a new one, rename the folder `acme` in Caddy's data \
+                 directory on {}, usually /var/lib/caddy/.local/share/caddy; then run the same command again",
+                self.front.name()
+            );
+        }
+
         let target = match site.peers.is_empty() {
             true => self.front.name().to_string(),
             false => "the front hosts or their balancer".to_owned(),
@@ -177,6 +185,14 @@ fn attempts_exhausted(report: &Report) -> Option<String> {
 
 fn is_rate_limited(report: &Report) -> bool {
     report.all("last-failure").any(|line| line.contains("acme:error:rateLimited"))
+}
+
+/// Caddy 2.6 registers an account for each of its first domains at once, and writes them all to the
+/// same two files. That can leave invalid JSON, or the key of another account.
+fn is_account_damaged(report: &Report) -> bool {
+    report.all("last-failure").any(|line| {
+        line.contains("getting ACME account") || line.contains("JWS verification error")
+    })
 }
 
 /// The first error in the lines of Caddy's log that the report has under `key`.
