@@ -84,8 +84,8 @@ impl Probes {
         }
     }
 
-    /// Discards a port's passed probe. The port's next process can be admitted within `SUCCESS_TTL`,
-    /// and would get requests before it listens.
+    /// Discards a port's passed probe. A new process can be admitted within `SUCCESS_TTL` of its
+    /// predecessor's probe, and would get requests before it listens.
     pub(super) fn discard_success(&self, port: u16) {
         let mut probes = self.0.lock().expect("no panic under this lock");
         let has_failed =

@@ -127,11 +127,11 @@ async fn read_request(
 fn apply(shared: &Shared, action: &Action) -> Reply {
     let mut state = shared.state();
     match action {
-        Action::Admit(port) => state.admit(*port),
-        Action::Drain(port) => {
-            state.drain(*port)?;
+        Action::Admit(port) => {
+            state.admit(*port);
             shared.probes.discard_success(*port);
         }
+        Action::Drain(port) => state.drain(*port)?,
         Action::Forget(port) => state.forget(*port),
         Action::Probed { port, failure } => state.record_probe(*port, failure.clone()),
         Action::TimedOut(port) => state.record_timeout(*port),
