@@ -138,7 +138,7 @@ async fn assert_uninstall_keeps_data(user: &Workstation) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn setup_names_a_damaged_acme_account() -> Result<()> {
-    const DATA: &str = "/var/lib/caddy/.local/share/caddy";
+    const ACCOUNTS: &str = "/var/lib/caddy/.local/share/caddy/acme";
     run_scenario(1, async |user: &mut Workstation| {
         let _internet = Internet::start(user, 0).await?;
         let site = format!("h1 --service web --port 8080 --domain {DOMAIN} {ACME} --install");
@@ -146,12 +146,12 @@ async fn setup_names_a_damaged_acme_account() -> Result<()> {
 
         user.shell(
             0,
-            &format!("for file in {DATA}/acme/*/users/*/*.json; do echo }} >> $file; done"),
+            &format!("for file in {ACCOUNTS}/*/users/*/*.json; do echo }} >> $file; done"),
         )?;
         let command = format!("--domain {DOMAIN},www.{DOMAIN}");
-        assert_contains(&user.setup(&command, 1).await?, &["rename the folder `acme`", DATA])?;
+        assert_contains(&user.setup(&command, 1).await?, &["rename the CA's folder", ACCOUNTS])?;
 
-        user.shell(0, &format!("mv {DATA}/acme {DATA}/acme.damaged"))?;
+        user.shell(0, &format!("cd {ACCOUNTS}; mv * damaged; systemctl reload caddy"))?;
         assert_contains(
             &user.setup(&command, 0).await?,
             &[&format!("www.{DOMAIN} has a certificate")],

@@ -136,8 +136,9 @@ impl Issuance<'_> {
         }
         if is_account_damaged(report) {
             return format!(
-                "Caddy's account with the CA is damaged. To get a new one, rename the folder `acme` in Caddy's data \
-                 directory on {}, usually /var/lib/caddy/.local/share/caddy; then run the same command again",
+                "Caddy cannot use its account with this CA. To get a new one for all sites of {} that use the CA, rename \
+                 the CA's folder there, usually in /var/lib/caddy/.local/share/caddy/acme, and run `systemctl reload \
+                 caddy`; then run the same command again",
                 self.front.name()
             );
         }
