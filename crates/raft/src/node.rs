@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -59,8 +59,6 @@ pub(crate) struct Inner<M: Machine> {
     pub(crate) store: Store,
     pub(crate) peers: Arc<Peers>,
     pub(crate) has_diverged: AtomicBool,
-    /// The lowest commit mark that a leader has sent since the start.
-    pub(crate) replay_goal: AtomicU64,
     restarts: Vec<Restart>,
     stopping: AtomicBool,
     unsupported_reason: Arc<OnceLock<String>>,
@@ -153,7 +151,6 @@ impl<M: Machine> Node<M> {
             store,
             peers,
             has_diverged: AtomicBool::new(false),
-            replay_goal: AtomicU64::new(crate::old_disks::NO_GOAL),
             restarts,
             stopping,
             unsupported_reason,

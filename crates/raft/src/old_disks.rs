@@ -15,9 +15,7 @@ use std::{
 use model::Revision;
 use openraft::{async_runtime::watch::WatchReceiver as _, raft::AppendEntriesRequest};
 
-use crate::{Machine, Node, NodeId, RaftStatus, Role, node::Inner, types::Types};
-
-pub(crate) const NO_GOAL: u64 = u64::MAX;
+use crate::{Machine, Node, NodeId, RaftStatus, node::Inner, types::Types};
 
 /// The leader's record of members whose log went back.
 #[derive(Default)]
@@ -61,24 +59,9 @@ impl<M: Machine> Node<M> {
     pub fn has_diverged(&self) -> bool {
         self.inner.has_diverged.load(Ordering::Relaxed)
     }
-
-    /// Whether this node still applies entries that were committed before its start. Its state is
-    /// then a past one, even though it is new to this disk.
-    #[must_use]
-    pub fn is_replaying(&self) -> bool {
-        let goal = self.inner.replay_goal.load(Ordering::SeqCst);
-        let status = self.inner.status.borrow();
-        goal != NO_GOAL && status.role != Role::Leader && status.last_applied < Some(Revision(goal))
-    }
 }
 
 impl<M: Machine> Inner<M> {
-    pub(crate) fn record_commit_mark(&self, append: &AppendEntriesRequest<Types<M>>) {
-        if let Some(commit) = &append.leader_commit {
-            self.replay_goal.fetch_min(commit.index(), Ordering::SeqCst);
-        }
-    }
-
     /// Whether a current leader has another entry in the place of one that this node has applied.
     pub(crate) fn is_contradicted_by(&self, append: &AppendEntriesRequest<Types<M>>) -> bool {
         let metrics = self.raft.metrics();

@@ -84,7 +84,6 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
             if node.is_contradicted_by(&append) {
                 return Err(diverged(node, &request));
             }
-            node.record_commit_mark(&append);
             let response =
                 raft.append_entries(append).await.map_err(|error| stopped(node, &error))?;
             let response = AppendAnswer::from(response);

@@ -18,7 +18,6 @@ use crate::cluster::link::{Link, VERSION};
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(300), max: Duration::from_secs(2) };
 /// How often to check that this node is still a member.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const REPLAY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How often to try to return to this host's preferred relay.
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// A stream without a message for this long is dead. Members send at least three messages per
@@ -32,6 +31,22 @@ struct Publisher {
     assignment: watch::Sender<Arc<Assignment>>,
     /// Stops the agent.
     failed: watch::Sender<Option<String>>,
+    enrolled_at: Revision,
+}
+
+impl Publisher {
+    /// Publishes `assignment` unless it is outdated, and returns whether it is current.
+    ///
+    /// Members can lag behind each other. A replica that catches up also passes through states from
+    /// before this agent's start, and a restored disk would take their past grants again.
+    fn offer(&self, assignment: Assignment) -> bool {
+        let newest = self.assignment.borrow().revision.max(self.enrolled_at);
+        let is_current = newest <= assignment.revision;
+        if is_current && **self.assignment.borrow() != assignment {
+            self.assignment.send_replace(Arc::new(assignment));
+        }
+        is_current
+    }
 }
 
 struct MemberStream {
@@ -40,13 +55,18 @@ struct MemberStream {
     last_assignment: Vec<u8>,
 }
 
-/// Publishes this host's assignment until all receivers are dropped.
+/// Publishes this host's assignment, from its enrolment until all receivers are dropped.
 pub(crate) async fn assignments(
     link: Link,
+    mut enrolled: watch::Receiver<Option<Revision>>,
     sender: watch::Sender<Arc<Assignment>>,
     failed: watch::Sender<Option<String>>,
 ) {
-    let sender = Publisher { assignment: sender, failed };
+    let Ok(Some(enrolled_at)) = enrolled.wait_for(Option::is_some).await.map(|at| *at) else {
+        return;
+    };
+
+    let sender = Publisher { assignment: sender, failed, enrolled_at };
     loop {
         if link.is_member() {
             from_replica(&link, &sender).await;
@@ -64,11 +84,6 @@ async fn from_replica(link: &Link, sender: &Publisher) {
     let mut state = link.node().state();
     // The cluster can drop this node without notifying it, which leaves the replica stale.
     while link.is_member() {
-        // A restored disk has no record of the past grants in its log, and would take them again.
-        if link.node().is_replaying() {
-            clock::tick(REPLAY_CHECK_INTERVAL).await;
-            continue;
-        }
         let assignment = state.borrow_and_update().assignment(link.host());
         publish(link, sender, assignment);
         // Save the current members for use if this node is removed from the cluster. It would not
@@ -253,8 +268,7 @@ fn handle_response(
     }
 }
 
-/// Publishes `assignment` unless a newer revision was already seen: members can lag behind each
-/// other.
+/// Returns false if the assignment is outdated.
 fn publish(link: &Link, sender: &Publisher, assignment: Assignment) -> bool {
     // If another host has taken over this name, this host is unknown to the fleet and gets an empty
     // assignment.
@@ -264,9 +278,27 @@ fn publish(link: &Link, sender: &Publisher, assignment: Assignment) -> bool {
     } else {
         Assignment { revision: assignment.revision, ..Assignment::default() }
     };
-    let is_current = sender.assignment.borrow().revision <= assignment.revision;
-    if is_current && **sender.assignment.borrow() != assignment {
-        sender.assignment.send_replace(Arc::new(assignment));
+    sender.offer(assignment)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assignments_before_the_enrolment_or_the_newest_one_are_dropped() {
+        let publisher = Publisher {
+            assignment: watch::Sender::default(),
+            failed: watch::Sender::default(),
+            enrolled_at: Revision(10),
+        };
+
+        for (offered, is_current, published) in
+            [(9, false, 0), (10, true, 10), (12, true, 12), (11, false, 12)]
+        {
+            let assignment = Assignment { revision: Revision(offered), ..Assignment::default() };
+            assert_eq!(publisher.offer(assignment), is_current, "{offered}");
+            assert_eq!(publisher.assignment.borrow().revision, Revision(published));
+        }
     }
-    is_current
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use api::refusal::lost_host_hint;
 use host::{ledger, state_file::FileError};
 use model::{
-    ServiceName,
+    Revision, ServiceName,
     fleet::{
         Assignment, Declaration, Enrolment, Mutation, Refusal, Rejection, Reply, UnsupportedLevel,
         since, supported_level,
@@ -128,7 +128,7 @@ pub(crate) async fn enrol(
     link: Link,
     mut running: watch::Receiver<RunningServices>,
     mut assignments: watch::Receiver<Arc<Assignment>>,
-    enrolled: watch::Sender<bool>,
+    enrolled: watch::Sender<Option<Revision>>,
 ) {
     let failed = &context.failed;
     loop {
@@ -176,13 +176,13 @@ pub(crate) async fn enrol(
                     Refusal::Rejected(Rejection::HostLost { host }) => lost_host_hint(host.as_str()),
                     _ => "remove the old host with `deployinator hosts remove HOST --reason WHY`, or rename this one".into(),
                 };
-                enrolled.send_replace(false);
+                enrolled.send_replace(None);
                 error!(%refusal, "the fleet rejected this host; {hint}");
                 tokio::time::sleep(Duration::from_secs(5)).await;
                 continue;
             }
             Ok((revision, _)) if awaits_adoption => {
-                enrolled.send_replace(true);
+                enrolled.send_replace(Some(revision));
                 info!("{AWAITS_ADOPTION}");
                 task.record(Some(AWAITS_ADOPTION));
                 let is_ready = |assignment: &Arc<Assignment>| {
@@ -195,7 +195,7 @@ pub(crate) async fn enrol(
                 continue;
             }
             Ok((revision, _)) => {
-                enrolled.send_replace(true);
+                enrolled.send_replace(Some(revision));
                 let backs_up = |name| declarations.get(&name).is_some_and(|it| it.backs_up);
                 let must_enrol_again = |assignment: &Arc<Assignment>| {
                     // Below level 3, the fleet dropped these parts of the enrolment.

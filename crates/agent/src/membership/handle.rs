@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use model::{ClusterId, fleet::Fleet, forming::Succession};
+use model::{ClusterId, Revision, fleet::Fleet, forming::Succession};
 use raft::PeerService;
 use tokio::{
     sync::{OnceCell, watch},
@@ -33,8 +33,8 @@ pub(crate) struct Membership {
     pub(crate) runners: Services,
     /// Serves incoming Raft messages.
     pub(crate) peer: PeerService<Fleet>,
-    /// Whether the fleet has accepted this host's enrolment.
-    pub(crate) enrolled: watch::Receiver<bool>,
+    /// The revision of this host's enrolment, once the fleet has accepted it.
+    pub(crate) enrolled: watch::Receiver<Option<Revision>>,
     /// The clusters that this one was rebuilt from, as recorded when this host switched to it.
     pub(crate) predecessors: Vec<ClusterId>,
     /// The background tasks that belong to this membership.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use model::{
-    ClusterId, HostId,
+    ClusterId, HostId, Revision,
     fleet::{Assignment, Fleet},
 };
 use raft::{Dial, Node, OpenError, Options, Role, Timers};
@@ -111,7 +111,7 @@ async fn start_membership(
     let link = Link::new(host.clone(), context.proposer.clone(), cluster, node.clone(), deps);
     let (assignment_sender, received) = watch::channel(Arc::new(Assignment::default()));
     let (obeyed, assignment_receiver) = watch::channel(Arc::new(Assignment::default()));
-    let (set_enrolled, enrolled) = watch::channel(false);
+    let (set_enrolled, enrolled) = watch::channel(None);
     let mut tasks = JoinSet::new();
     // In a fleet of two, this host may be the only voter, and could commit on its own even if the
     // other host has rebuilt the cluster in the meantime, or has a newer log. Block proposals until
@@ -197,10 +197,8 @@ async fn start_membership(
         )
     }));
     tasks.spawn(runner.run("assignments".into(), |_| {
-        after_enrolment(
-            enrolled.clone(),
-            assignments::assignments(link.clone(), assignment_sender, context.failed.clone()),
-        )
+        let failed = context.failed.clone();
+        assignments::assignments(link.clone(), enrolled.clone(), assignment_sender, failed)
     }));
     tasks.spawn(runner.run(status_reports::TASK.into(), |task| {
         after_enrolment(
@@ -298,8 +296,11 @@ async fn watch_node(node: Node<Fleet>, failed: watch::Sender<Option<String>>) {
 }
 
 /// Runs `then` once the fleet has accepted this host.
-async fn after_enrolment(mut enrolled: watch::Receiver<bool>, then: impl Future<Output = ()>) {
-    if enrolled.wait_for(|enrolled| *enrolled).await.is_ok() {
+async fn after_enrolment(
+    mut enrolled: watch::Receiver<Option<Revision>>,
+    then: impl Future<Output = ()>,
+) {
+    if enrolled.wait_for(Option::is_some).await.is_ok() {
         then.await;
     }
 }

@@ -69,8 +69,7 @@ async fn member_refuses_the_log_of_a_restored_majority() {
     timeout(Duration::from_secs(120), run).await.expect("the member should notice");
 }
 
-/// Three voters that have committed an entry.
-async fn start_voters() -> World {
+async fn restore_majority() {
     let world = World::new(1);
     let voters = &names()[..3];
     for name in voters {
@@ -78,30 +77,24 @@ async fn start_voters() -> World {
     }
     let members = voters.iter().map(|name| (name.clone(), address(name))).collect();
     world.running_nodes()[0].node.bootstrap(members).await.unwrap();
-    commit(&world, 1).await;
-    world
-}
-
-async fn commit(world: &World, entries: usize) {
-    for _ in 0..entries {
-        while !clients::append(world, &world.pick_leader().unwrap()).await {
-            sleep(Duration::from_millis(100)).await;
+    let commit = async |entries| {
+        for _ in 0..entries {
+            while !clients::append(&world, &world.pick_leader().unwrap()).await {
+                sleep(Duration::from_millis(100)).await;
+            }
         }
-    }
-    sleep(Duration::from_secs(1)).await;
-}
+        sleep(Duration::from_secs(1)).await;
+    };
 
-async fn restore_majority() {
-    let world = start_voters().await;
-    let voters = &names()[..3];
+    commit(1).await;
     let copies = [0, 1].map(|index| world.copy_disk(&voters[index]));
-    commit(&world, 3).await;
+    commit(3).await;
     voters.iter().for_each(|name| world.crash(name, false));
     for (name, copy) in voters.iter().zip(copies) {
         world.replace_disk(name, copy);
         world.start(name).await;
     }
-    commit(&world, 6).await;
+    commit(6).await;
 
     world.start(&voters[2]).await;
     let intact = world.running_nodes().remove(2).node;
@@ -109,38 +102,7 @@ async fn restore_majority() {
     while !intact.has_diverged() {
         sleep(Duration::from_millis(100)).await;
     }
-    commit(&world, 1).await;
+    commit(1).await;
     assert_eq!(*intact.state().borrow(), state);
     assert_ne!(intact.status().borrow().role, Role::Stopped);
-}
-
-#[tokio::test(start_paused = true)]
-async fn restored_member_replays_until_it_has_the_current_state() {
-    journal::begin();
-    let run = Runtime::scope(1, restore_follower());
-    timeout(Duration::from_secs(120), run).await.expect("the member should catch up");
-}
-
-async fn restore_follower() {
-    let world = start_voters().await;
-    let (leaders, followers): (Vec<_>, Vec<_>) =
-        world.running_nodes().into_iter().partition(RunningNode::is_leader);
-    let name = followers[0].name.clone();
-    drop(followers);
-    let copy = world.copy_disk(&name);
-    commit(&world, 3).await;
-    world.crash(&name, false);
-    world.replace_disk(&name, copy);
-    world.set_flush_latency(&name, (20, 20));
-    world.start(&name).await;
-
-    let restored = world.running_nodes().into_iter().find(|it| it.name == name).unwrap().node;
-    while !restored.is_replaying() {
-        sleep(Duration::from_millis(1)).await;
-    }
-    assert_ne!(*restored.state().borrow(), *leaders[0].node.state().borrow());
-    while restored.is_replaying() {
-        sleep(Duration::from_millis(1)).await;
-    }
-    assert_eq!(*restored.state().borrow(), *leaders[0].node.state().borrow());
 }

@@ -381,7 +381,7 @@ impl Driver {
         let inbox = self.inbox.0.clone();
         let mut enrolled = membership.enrolled.clone();
         tokio::spawn(async move {
-            if enrolled.wait_for(|enrolled| *enrolled).await.is_ok() {
+            if enrolled.wait_for(Option::is_some).await.is_ok() {
                 let _ = inbox.send(Event::Joined { cluster });
             }
         });

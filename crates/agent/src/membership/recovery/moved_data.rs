@@ -12,7 +12,7 @@ use std::{
 
 use api::v1::HoldsResponse;
 use model::{
-    ServiceName,
+    Revision, ServiceName,
     fleet::{Assignment, DataHost},
 };
 use tokio::sync::watch;
@@ -25,10 +25,10 @@ const INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) async fn watch(
     context: Arc<Context>,
     link: Link,
-    enrolled: watch::Receiver<bool>,
+    enrolled: watch::Receiver<Option<Revision>>,
     assignments: watch::Receiver<Arc<Assignment>>,
 ) {
-    let has_leader = || *enrolled.borrow() && follows_leader(&link);
+    let has_leader = || enrolled.borrow().is_some() && follows_leader(&link);
     loop {
         let mut moved = context.moved_data.borrow().clone();
         if !has_leader() {
