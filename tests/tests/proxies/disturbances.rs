@@ -105,8 +105,18 @@ async fn responder_is_killed(setup: Setup) -> Result<()> {
 for_setups!(proxy_reloads: haproxy_fleet, caddy_beside, nginx_beside);
 async fn proxy_reloads(setup: Setup) -> Result<()> {
     let site = Site::start(setup).await?;
-    let mut failures =
-        run_with_disturbance(site, setup, async |site, _, _| site.proxy.reload().await).await?;
+    let mut is_first = true;
+    let reload = async |site: &mut Site, traffic: &Traffic, _| {
+        site.proxy.reload().await?;
+        // After a reload, Caddy tries the idle port until its checks fail. A refused request waits
+        // 250 ms for its retry, and the next reload would end that wait with status 502.
+        if std::mem::take(&mut is_first) {
+            traffic.wait_for_requests().await?;
+        }
+        Ok(())
+    };
+    let mut failures = run_with_disturbance(site, setup, reload).await?;
+
     if setup.proxy == Kind::Caddy {
         // Ignore connect and send errors: Caddy closes connections that arrive during its reload,
         // even with no upstream configured. An upstream failure is still detected, as
