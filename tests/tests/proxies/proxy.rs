@@ -176,8 +176,12 @@ impl Drop for Proxy {
     fn drop(&mut self) {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
-        let tail = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
-        eprintln!("--- {:?} ---\n{tail}", self.kind);
+        let (earlier, tail) = lines.split_at(lines.len().saturating_sub(LOG_LINES_SHOWN));
+        // Caddy logs every check of an idle port, which soon pushes its errors out of the tail.
+        let errors = earlier.iter().filter(|line| line.contains(r#""level":"error""#));
+        let shown: Vec<&str> = errors.take(LOG_LINES_SHOWN).chain(tail).copied().collect();
+        eprintln!("--- {:?} ---\n{}", self.kind, shown.join("\n"));
+
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
