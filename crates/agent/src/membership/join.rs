@@ -131,7 +131,12 @@ async fn start_membership(
             outdated_voter::watch(context.clone(), link.clone())
         }));
     tasks.spawn(runner.run("moved data".into(), |_| {
-        moved_data::watch(context.clone(), link.clone(), enrolled.clone(), received.clone())
+        moved_data::watch(
+            context.clone(),
+            link.clone(),
+            enrolled.clone(),
+            assignment_receiver.clone(),
+        )
     }));
     tasks.spawn(runner.run("checkpoints".into(), |task| {
         checkpoints::run(task, context.clone(), link.clone(), received, obeyed)

@@ -1,4 +1,4 @@
-//! P27: asks the members where the services' data is, while this host has no leader to tell it.
+//! P27: asks the members where the services' data is, while no leader can stop this host's copy.
 //!
 //! A host may have missed a move because it was restored from a snapshot, or removed as lost.
 //! The leader may have missed it too, and know it only from a disk that is ahead of its log.
@@ -26,22 +26,42 @@ pub(crate) async fn watch(
     context: Arc<Context>,
     link: Link,
     enrolled: watch::Receiver<Option<Revision>>,
-    assignments: watch::Receiver<Arc<Assignment>>,
+    obeyed: watch::Receiver<Arc<Assignment>>,
 ) {
-    let has_leader = || enrolled.borrow().is_some() && follows_leader(&link);
+    // The first assignment arrives only when the replica has caught up.
+    let has_leader =
+        || enrolled.borrow().is_some() && follows_leader(&link) && obeyed.borrow().enrolled;
+    let mut changes = obeyed.clone();
     loop {
-        let mut moved = context.moved_data.borrow().clone();
-        if !has_leader() {
-            moved.extend(find_moves(&context, &link).await);
+        let ahead = obeyed.borrow().ahead.clone();
+        let round = async {
+            let mut moved = context.moved_data.borrow().clone();
+            if !has_leader() || !ahead.is_empty() {
+                moved.extend(find_moves(&context, &link).await);
+            }
+            if has_leader() {
+                apply_assignment(&mut moved, &obeyed.borrow());
+            }
+            context.moved_data.send_if_modified(|known| std::mem::replace(known, moved) != *known);
+            host::clock::tick(INTERVAL).await;
+        };
+
+        // After `cluster choose`, the data may move back before the next round.
+        tokio::select! {
+            () = round => (),
+            true = async { changes.wait_for(|it| it.ahead != ahead).await.is_ok() } => (),
         }
-        if has_leader() {
-            let assignment = assignments.borrow().clone();
-            let contested = assignment.data.iter().filter(|(_, it)| it.has_rival);
-            moved = contested.map(|(name, _)| name.clone()).collect();
-        }
-        context.moved_data.send_if_modified(|known| std::mem::replace(known, moved) != *known);
-        host::clock::tick(INTERVAL).await;
     }
+}
+
+/// Leaves the stop to the leader, except for a withheld service, which obeys no grant.
+fn apply_assignment(moved: &mut BTreeSet<ServiceName>, assignment: &Assignment) {
+    moved.retain(|name| {
+        assignment.standby.contains(name) && !assignment.services.contains_key(name)
+    });
+
+    let contested = assignment.data.iter().filter(|(_, it)| it.has_rival);
+    moved.extend(contested.map(|(name, _)| name.clone()));
 }
 
 fn follows_leader(link: &Link) -> bool {

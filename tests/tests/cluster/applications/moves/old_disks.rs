@@ -244,3 +244,61 @@ async fn data_host_restored_before_its_first_start_stands_by() -> Result<()> {
     assert!(service_pids(&fixture.fleet.agents[1]).is_empty());
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn former_data_host_that_is_ahead_of_the_log_stops_its_copy() -> Result<()> {
+    let mut fixture = start_exclusive().await?;
+    fixture.fleet.add()?;
+    fixture.fleet.start(2)?;
+    poll_until("the cluster has three voters", async || {
+        let cluster = tests::cluster_show(&fixture, 0).await.ok()?;
+        (cluster.voters.len() == 3).then_some(())
+    })
+    .await?;
+    follow_advice(&fixture, "deployinator data save --to FILE").await?;
+    let old = tests::cluster_show(&fixture, 1).await?.cluster;
+
+    // Only h1 keeps the second release.
+    fixture.copy_disk(1)?;
+    fixture.copy_disk(2)?;
+    push(&fixture, "two", &format!("{IDLE}\ndata = 'exclusive'")).await?;
+    fixture.power_off(0)?;
+    fixture.power_off(2)?;
+    restore(&mut fixture, 1)?;
+    fixture.wait_at(1, "h2 answers", |_| true).await?;
+    run_ok(&fixture, &[1], "cluster recover --lost h1 --lost h3 --reason test --yes").await?;
+    tests::wait_for_new_cluster(&fixture, 1, &old).await?;
+    fixture.restore_disk(2)?;
+    fixture.fleet.start(2)?;
+    fixture.fleet.add()?;
+    fixture.fleet.start(3)?;
+    poll_until("the new cluster has three voters", async || {
+        tests::cluster_show(&fixture, 1).await.ok().filter(|it| it.voters.len() == 3)
+    })
+    .await?;
+    run_ok(&fixture, &[1], "hosts remove h1 --reason test --yes").await?;
+    follow_advice(&fixture, "deployinator data restore --from FILE --host h2").await?;
+    wait_until_only(&fixture, 1).await?;
+
+    // A member that never answers lets the first assignment overtake h1's survey of the members.
+    fixture.power_off(2)?;
+    let _silent = std::net::TcpListener::bind(fixture.fleet.agents[2].address)?;
+    fixture.fleet.start(0)?;
+    poll_until("h1 is ahead of the log", async || {
+        run_ok(&fixture, &[1], "status").await.ok().filter(|it| it.contains("cluster choose"))
+    })
+    .await?;
+    let stops = || {
+        let log = fs::read_to_string(&fixture.fleet.agents[0].log).unwrap_or_default();
+        log.matches("its data has moved").count()
+    };
+    poll_until("h1 stops its old copy", async || (stops() > 0).then_some(())).await?;
+    wait_until_only(&fixture, 1).await?;
+
+    run_ok(&fixture, &[1], "cluster choose --log --reason test --yes").await?;
+    run_ok(&fixture, &[1], "data move --to h1 --yes").await?;
+    wait_until_only(&fixture, 0).await?;
+    assert_eq!(stops(), 1, "only the old copy stops");
+    Ok(())
+}
