@@ -36,7 +36,8 @@ pub(crate) async fn watch(
         let ahead = obeyed.borrow().ahead.clone();
         let round = async {
             let mut moved = context.moved_data.borrow().clone();
-            if !has_leader() || !ahead.is_empty() {
+            let withheld_standbys = &ahead & &obeyed.borrow().standby;
+            if !has_leader() || !withheld_standbys.is_subset(&moved) {
                 moved.extend(find_moves(&context, &link).await);
             }
             if has_leader() {
