@@ -16,8 +16,9 @@ started=''
 export USER=operator XDG_CONFIG_HOME="$at/config" PATH="$programs:$PATH"
 # Otherwise the agents that the stand-in for ssh starts would record this machine's boot id.
 export DEPLOYINATOR_BOOT_ID='first boot'
-# An AWS build must not reach a real metadata service.
+# An AWS build must not reach AWS, or a real metadata service.
 export AWS_EC2_METADATA_DISABLED=true AWS_EC2_METADATA_SERVICE_ENDPOINT="http://$net.1:7102"
+export AWS_ENDPOINT_URL="http://$net.1:7000"
 mkdir "$at"
 cd "$at" || exit
 

@@ -28,7 +28,7 @@ END
 deployinator fleets add released --agent "$net.11,$net.12"
 deployinator fleets use released
 
-# Only a service with a single host can get a data host.
+# h2 gets `db` later, and then stands by.
 fill snapshot-host.toml 1 >h1.toml
 fill snapshot-host.toml 2 | sed '/^service.db/d' >h2.toml
 start_all 5
