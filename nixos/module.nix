@@ -21,7 +21,7 @@ let
     options.user = mkOption {
       type = types.nullOr types.str;
       default = null;
-      description = "The account that the service runs as, from `users.users`. Defaults to the agent's, root.";
+      description = "The account that the service runs as, from `users.users`. Defaults to the agent's, root. Services that share a persistent folder need the same one.";
     };
     options.jobs = mkOption {
       type = types.nullOr types.bool;

@@ -64,6 +64,7 @@ let
     system.nixos.release = text;
     system.stateVersion = text;
     # Set by Terraform's example.
+    nixpkgs.flake = { setFlakeRegistry = yes; setNixPath = yes; };
     nixpkgs.hostPlatform = text;
     # Of a host in a virtual machine, where Nix may be off by default.
     nix.enable = option types.bool false;

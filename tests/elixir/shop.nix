@@ -12,7 +12,8 @@
 }:
 derivation {
   name = "shop-${version}";
-  system = builtins.currentSystem;
+  # A flake cannot ask for the system.
+  system = builtins.currentSystem or "x86_64-linux";
   src = builtins.path {
     name = "source";
     path = src;

@@ -17,7 +17,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use tests::poll_until;
+use tests::{Visitors, judge_as_visitor, poll_until};
 
 use crate::{net, workstation::Workstation};
 
@@ -144,6 +144,20 @@ impl Internet {
 
     pub(crate) fn post(&self, url: &str) -> Result<String> {
         request(&self.root.display().to_string(), url, POST)
+    }
+
+    /// Runs [`judge_as_visitor`] with the site at [`DOMAIN`].
+    pub(crate) async fn judge(&self, user: &Workstation, expected: Visitors) -> Result<()> {
+        let visit = async || {
+            let root = self.root.display().to_string();
+            let get = move || request(&root, &format!("https://{DOMAIN}/"), &[]);
+            let response = tokio::task::spawn_blocking(get).await??;
+            ensure!(response.ends_with(" 200"), "{response}");
+            Ok(())
+        };
+        let cli =
+            async |arguments: &str| user.run_unchecked(user.cli_program(), "ann", arguments).await;
+        judge_as_visitor(expected, &user.last_command, visit, cli).await
     }
 
     /// Starts two clients with short requests, and two with slow ones. One of each sends POSTs.

@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::{failure::panics, programs::Programs};
+use tests::LastCommand;
 use tokio::{net::TcpStream, process::Command, time::timeout};
 
 use crate::{
@@ -24,9 +25,9 @@ const SNAPSHOT: &str = "find /usr/local/bin /etc/deployinator /etc/systemd/syste
                         cat /etc/passwd; systemctl show -p MainPID deployinatord";
 
 /// Runs in the host's disk folder. `lab-ann` has passwordless sudo, and `lab-bob` has none.
-/// A host's root is a copy of this machine's, which may have Caddy and runc.
+/// A host's root may have Caddy and runc, and Docker's engine, which depends on runc.
 const PREPARE_HOST: &str = r#"
-dpkg --purge --force-depends caddy runc 2> /dev/null
+dpkg --purge --force-depends caddy containerd docker.io runc 2> /dev/null
 useradd --password '*' --home-dir / lab-ann
 useradd --password '*' --home-dir / lab-bob
 usermod --password '*' root
@@ -58,6 +59,7 @@ pub(crate) struct Workstation {
     pub(crate) net: Net,
     /// The user's home directory, which no host can see.
     pub(crate) home: PathBuf,
+    pub(crate) last_command: LastCommand,
     programs: Programs,
     dir: tempfile::TempDir,
 }
@@ -78,7 +80,8 @@ impl Workstation {
             (1..=9).map(|n| format!("Host h{n}\nHostName {}\nUser lab-ann\n", net::address(n))),
         );
         fs::write(home.join("ssh_config"), config)?;
-        Ok(Self { hosts: Vec::new(), net, home, programs: Programs::find()?, dir })
+        let last_command = LastCommand::default();
+        Ok(Self { hosts: Vec::new(), net, home, last_command, programs: Programs::find()?, dir })
     }
 
     /// Boots the next host, and returns its index. Its sshd is started through the command
@@ -87,18 +90,18 @@ impl Workstation {
         self.boot_from(None, wrapper).await
     }
 
-    /// Boots the next host from a typical cloud image: minimal Debian 13, with ufw, and with SSH by
-    /// IPv6.
+    /// Boots the next host from a typical cloud image: minimal Debian 13 or testing, with ufw, and
+    /// with SSH by IPv6.
     pub(crate) async fn boot_cloud_host(&mut self) -> Result<()> {
-        let root = env::var("LAB_DEBIAN_13")
-            .context("LAB_DEBIAN_13 is not set: run this with `cargo lab`")?;
+        let root = env::var("LAB_CLOUD_IMAGE")
+            .context("LAB_CLOUD_IMAGE is not set: run this with `cargo lab`")?;
+        let release = fs::read_to_string(Path::new(&root).join("usr/lib/os-release"))?;
         let index = self.boot_from(Some(root.into()), "env").await?;
+        let booted = self.shell(index, "cat /etc/os-release")?;
+        ensure!(booted == release, "the host has booted another system:\n{booted}");
         let host = &self.hosts[index];
         let ipv6 = net::add_ipv6_address(host.number)?;
-        self.shell(
-            index,
-            "grep -q 'VERSION_ID=.13' /etc/os-release; ufw limit 22/tcp; ufw --force enable",
-        )?;
+        self.shell(index, "ufw limit 22/tcp; ufw --force enable")?;
         self.trust(index)?;
         let config = fs::read_to_string(self.home.join("ssh_config"))?;
         let ipv4 = host.address;
@@ -109,7 +112,12 @@ impl Workstation {
         Ok(fs::write(self.home.join("ssh_config"), config)?)
     }
 
-    async fn boot_from(&mut self, root: Option<PathBuf>, wrapper: &str) -> Result<usize> {
+    /// Like [`Self::boot`], with another root file system than this machine's.
+    pub(crate) async fn boot_from(
+        &mut self,
+        root: Option<PathBuf>,
+        wrapper: &str,
+    ) -> Result<usize> {
         let index = self.hosts.len();
         let options = MachineOptions {
             systemd: Some(self.programs.clone()),
@@ -179,6 +187,20 @@ impl Workstation {
         arguments: &str,
         code: i32,
     ) -> Result<String> {
+        let started = Instant::now();
+        let (actual, text) = self.run_unchecked(cli, user, arguments).await?;
+        println!("{user}$ deployinator {arguments}    # {} s\n{text}", started.elapsed().as_secs());
+        ensure!(actual == code, "{arguments}: exit code {actual} instead of {code}");
+        Ok(text)
+    }
+
+    /// Like [`Self::run`], but prints nothing, and returns the exit code too.
+    pub(crate) async fn run_unchecked(
+        &self,
+        cli: &Path,
+        user: &str,
+        arguments: &str,
+    ) -> Result<(i32, String)> {
         let home = if user == "ann" { self.home.clone() } else { self.home.join(user) };
         let mut command = Command::new(cli);
         command
@@ -187,17 +209,11 @@ impl Workstation {
             .stdin(Stdio::null())
             .kill_on_drop(true);
         command.env_clear().env("PATH", "/usr/bin").env("HOME", home).env("USER", user);
-        let started = Instant::now();
         let output =
             timeout(COMMAND_TIMEOUT, command.output()).await.context(arguments.to_owned())??;
-        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
-        println!("{user}$ deployinator {arguments}    # {} s\n{text}", started.elapsed().as_secs());
-        ensure!(
-            output.status.code() == Some(code),
-            "{arguments}: {} instead of {code}",
-            output.status
-        );
-        Ok(text)
+        let code = output.status.code().with_context(|| format!("{arguments}: {output:?}"))?;
+        self.last_command.record(arguments, code);
+        Ok((code, String::from_utf8([output.stdout, output.stderr].concat())?))
     }
 
     /// Runs a command that uses SSH. OpenSSH ignores `HOME`, so it needs the path of its

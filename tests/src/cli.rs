@@ -5,7 +5,10 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use tokio::time::timeout;
 
-use crate::fixture::{TestFleet, WAIT_TIMEOUT, poll_until};
+use crate::{
+    fixture::{TestFleet, WAIT_TIMEOUT, poll_until},
+    visitors::LastCommand,
+};
 
 /// Runs `deployinator ARGUMENTS` against the agents of `hosts`. Returns the exit code, and stdout
 /// followed by stderr.
@@ -33,12 +36,13 @@ pub fn run_cli_with(
         hosts.iter().map(|number| fixture.fleet.agents[*number].address.to_string()).collect();
     command.env("DEPLOYINATOR_AGENTS", agents.join(",")).env("USER", "ann");
     command.args(arguments.split(' ')).stdin(Stdio::null()).kill_on_drop(true);
-    run_to_end(command, arguments.to_owned())
+    run_to_end(command, arguments.to_owned(), fixture.last_command.clone())
 }
 
 async fn run_to_end(
     mut command: tokio::process::Command,
     arguments: String,
+    last_command: LastCommand,
 ) -> Result<(i32, String)> {
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
     let output = output.with_context(|| format!("waited until `{arguments}` exited"))??;
@@ -47,7 +51,23 @@ async fn run_to_end(
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)
     );
-    Ok((output.status.code().context("missing exit code")?, text))
+    let code = output.status.code().context("missing exit code")?;
+    last_command.record(&arguments, code);
+    if let Some(printed) = printed_exit_code(&output.stdout) {
+        ensure!(
+            printed == i64::from(code),
+            "`{arguments}` exited with {code}, but printed: {text}"
+        );
+    }
+    Ok((code, text))
+}
+
+/// The exit code in the last line of JSON, if that line is the command's result.
+fn printed_exit_code(stdout: &[u8]) -> Option<i64> {
+    let last_line = str::from_utf8(stdout).ok()?.lines().last()?;
+    let json: serde_json::Value = serde_json::from_str(last_line).ok()?;
+    json.get("item").or(json.get("error"))?;
+    json["exit_code"].as_i64()
 }
 
 /// Like [`run_cli`], but requires exit code 0.

@@ -29,6 +29,7 @@ mod teardown;
 use crate::{
     rpc::{client, test_operator},
     views,
+    visitors::LastCommand,
     watcher::RolloutWatcher,
 };
 
@@ -65,6 +66,7 @@ pub struct TestFleet {
     pub fleet: Fleet,
     /// The load balancer in front of the fleet. `None` if the service is headless.
     pub balancer: Option<Server>,
+    pub(crate) last_command: LastCommand,
     programs: Programs,
     dir: ScratchDir,
 }
@@ -139,7 +141,13 @@ impl TestFleet {
         let programs = Programs::find()?;
         let options = FleetOptions { extra: format!("{TIMERS}{extra}"), ..options };
         let fleet = new_fleet(dir.path(), &options, programs.clone())?;
-        Ok(Self { fleet, balancer, programs, dir: dir.into() })
+        Ok(Self {
+            fleet,
+            balancer,
+            last_command: LastCommand::default(),
+            programs,
+            dir: dir.into(),
+        })
     }
 
     /// Starts a fleet behind a balancer, and waits until its cluster has formed. It runs no release

@@ -30,6 +30,7 @@ mod under_load;
 mod units;
 mod userdata;
 mod views;
+mod visitors;
 mod watcher;
 mod web;
 
@@ -42,7 +43,9 @@ pub use disk::Disk;
 pub use files::FileServer;
 pub use fixture::{THINK_TIME, TestFleet, WAIT_TIMEOUT, policy, poll_until, poll_with_timeout};
 pub use metrics::{enable_metrics, http, scrape};
-pub use namespaces::{as_pid_1, clock_offset_wrapper, report_skip, with_own_mounts};
+pub use namespaces::{
+    as_pid_1, clock_offset_wrapper, report_skip, with_own_mounts, with_own_network,
+};
 pub use output::JsonOutput;
 pub use packing::pack_release;
 pub use pages::{code_block, code_blocks};
@@ -55,5 +58,6 @@ pub use under_load::{RolloutUnderLoad, phase_count};
 pub use units::copy_system_units;
 pub use userdata::{common_script, templates, userdata};
 pub use views::{hold, host, phase_of, query_release, query_release_at, rollout_phase, web};
+pub use visitors::{LastCommand, Visitors, judge_as_visitor};
 pub use watcher::RolloutWatcher;
 pub use web::WebServer;

@@ -1,4 +1,4 @@
-//! Runs tests and programs in their own mount, time or PID namespaces.
+//! Runs tests and programs in their own mount, network, time or PID namespaces.
 
 use std::{
     future::Future,
@@ -9,12 +9,42 @@ use anyhow::{Context, Result, ensure};
 
 /// The environment variable that tells a re-executed test that it already runs in its own
 /// namespace.
-const IN_NAMESPACE_VAR: &str = "DEPLOYINATOR_OWN_MOUNTS";
+const IN_NAMESPACE_VAR: &str = "DEPLOYINATOR_OWN_NAMESPACE";
 
 /// Runs `body` in a private mount namespace, by re-executing the current test there. Its mounts
 /// vanish with its last process. Call this on the test's own thread, which the harness names after
 /// the test.
 pub async fn with_own_mounts<F: Future<Output = Result<()>>>(
+    body: impl FnOnce() -> F,
+) -> Result<()> {
+    in_namespace(&["--mount", "--propagation", "private"], "mounts", body).await
+}
+
+/// Like [`with_own_mounts`], in a network that has only loopback, with one more address.
+pub async fn with_own_network<F: Future<Output = Result<()>>>(
+    address: &str,
+    body: impl FnOnce() -> F,
+) -> Result<()> {
+    if Command::new("ip").arg("-V").output().is_err() {
+        report_skip("this machine lacks the program ip");
+        return Ok(());
+    }
+    in_namespace(&["--net"], "network namespaces", async || {
+        for arguments in
+            [&["link", "set", "lo", "up"][..], &["address", "add", address, "dev", "lo"]]
+        {
+            let output = Command::new("ip").args(arguments).output().context("start ip")?;
+            ensure!(output.status.success(), "ip {arguments:?}: {output:?}");
+        }
+        body().await
+    })
+    .await
+}
+
+/// `feature` names what a machine lacks if it refuses these arguments of `unshare`.
+async fn in_namespace<F: Future<Output = Result<()>>>(
+    arguments: &[&str],
+    feature: &str,
     body: impl FnOnce() -> F,
 ) -> Result<()> {
     if std::env::var_os(IN_NAMESPACE_VAR).is_some() {
@@ -28,8 +58,8 @@ pub async fn with_own_mounts<F: Future<Output = Result<()>>>(
         Command::new(&program).args(filter).arg("--list").output().context("list the tests")?;
     let exists = String::from_utf8_lossy(&listing.stdout).contains(&format!("{name}: test"));
     ensure!(exists, "no test is named {name}");
-    let Some(mut command) = unshare_command(&["--mount", "--propagation", "private"]) else {
-        report_skip("this machine allows no mounts");
+    let Some(mut command) = unshare_command(arguments) else {
+        report_skip(&format!("this machine allows no {feature}"));
         return Ok(());
     };
     // Build here, so that Cargo does not run in the namespace.

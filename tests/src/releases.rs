@@ -64,6 +64,10 @@ macro_rules! release_modules {
         $crate::release_modules!($older $last from level 6: $($name),+);
     };
     ($older:tt $last:tt from level 6: $($name:ident),+) => {
+        $crate::release_modules!(@module $older sixth SIXTH $($name),+);
+        $crate::release_modules!($older $last from level 7: $($name),+);
+    };
+    ($older:tt $last:tt from level 7: $($name:ident),+) => {
         $crate::release_modules!(@module $last last LAST $($name),+);
     };
 }

@@ -49,7 +49,10 @@ mod trust;
 use model::HostId;
 use raft::{InvalidNodeId, NodeId};
 
-pub use self::startup::command_line::main;
+pub use self::{
+    startup::command_line::main,
+    status::offline::{rollout_result, service_statuses},
+};
 
 /// The Raft node id of a host. It includes the state directory's UUID, so a host that lost its
 /// state is a new node.

@@ -18,6 +18,9 @@ const MAX_TIME_MS: u64 = 1 << 47;
 /// Later releases must read it, so a new field needs a default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Label {
+    /// The `cluster.name` of the fleet. Unlike the cluster's id, it outlasts a recovery. Archives
+    /// of 0.7.0 lack it.
+    pub fleet: Option<String>,
     pub application: Option<ApplicationName>,
     pub service: ServiceName,
     pub saved_at_ms: u64,
@@ -35,6 +38,7 @@ impl Label {
         let release =
             status.host(host).filter(|it| !it.stands_by).and_then(|it| it.current.as_ref());
         Self {
+            fleet: None,
             application: status.application_name().and_then(|name| name.parse().ok()),
             service,
             saved_at_ms,

@@ -6,7 +6,8 @@ use model::fleet::Operator;
 
 use crate::{
     Call,
-    v1::{Availability, Hold, HostPhase, HostStatus, RolloutWord, ServiceStatus},
+    sentences::BalancerState,
+    v1::{Availability, Health, Hold, HostPhase, HostStatus, RolloutWord, ServiceStatus},
 };
 
 /// A service's overall health.
@@ -16,10 +17,10 @@ pub enum Condition {
     Ok,
     /// An operator has stopped the service.
     Stopped,
-    /// Some expected hosts are out of service, an excluded one serves a quarantined release, or a
-    /// disk is ahead of the log.
+    /// Some expected hosts are out of service or have just been crashing, an excluded one serves a
+    /// quarantined release, or a disk is ahead of the log.
     Degraded,
-    /// No instance serves on any host.
+    /// No instance serves on any host, and no drain or update explains that.
     Down,
 }
 
@@ -27,13 +28,17 @@ pub enum Condition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capacity {
     pub condition: Condition,
-    /// Hosts in service.
+    /// The expected hosts that are in service.
     pub serving: usize,
     /// Hosts that should be in service: they have a release, failed to start one, or wait to be
     /// granted the secrets. Drained and excluded hosts do not count.
     pub expected: usize,
-    /// Instances that still serve on the expected hosts that are out of service.
+    /// Instances that still serve on the hosts that are out of service.
     pub remaining_instances: u32,
+    /// Hosts that serve although they are not expected to, such as excluded ones.
+    pub others_serving: usize,
+    /// Hosts that serve, but have not stayed up for long since a crash loop.
+    pub recovering: usize,
 }
 
 impl Condition {
@@ -59,17 +64,24 @@ impl Capacity {
     /// Whether any instance serves.
     #[must_use]
     pub fn serves(&self) -> bool {
-        self.serving > 0 || self.remaining_instances > 0
+        self.serving > 0 || self.others_serving > 0 || self.remaining_instances > 0
     }
 
-    /// A suffix for the host count, which explains why a service without a host in service is not
-    /// down.
+    /// A suffix for the host count, where that count alone would not explain the condition.
     #[must_use]
-    pub fn instances_suffix(&self) -> String {
-        match (self.serving, self.remaining_instances) {
-            (0, 1) => " (1 instance still serves)".to_owned(),
-            (0, count @ 2..) => format!(" ({count} instances still serve)"),
-            _ => String::new(),
+    pub fn suffix(&self) -> String {
+        let still_serve = |count: usize, noun: &str| match count {
+            1 => format!(" (1 {noun} still serves)"),
+            _ => format!(" ({count} {noun}s still serve)"),
+        };
+        if self.recovering > 0 {
+            format!(" ({} recovering from crashes)", self.recovering)
+        } else if self.serving == 0 && self.others_serving > 0 {
+            still_serve(self.others_serving, "other host")
+        } else if self.serving == 0 && self.remaining_instances > 0 {
+            still_serve(self.remaining_instances as usize, "instance")
+        } else {
+            String::new()
         }
     }
 }
@@ -77,8 +89,7 @@ impl Capacity {
 impl fmt::Display for Capacity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let condition = self.condition.label().to_uppercase();
-        let instances = self.instances_suffix();
-        write!(f, "{condition}, {} of {} in service{instances}", self.serving, self.expected)
+        write!(f, "{condition}, {} of {} in service{}", self.serving, self.expected, self.suffix())
     }
 }
 
@@ -89,35 +100,65 @@ impl ServiceStatus {
         if self.is_system() {
             return self.system_capacity();
         }
-        // A host that is still fetching its first release counts as expected only if no other host
-        // serves.
+        let expected = self.expected_hosts();
+        let count =
+            |test: fn(&HostStatus) -> bool| self.hosts.iter().filter(|host| test(host)).count();
+        let serving = expected.iter().filter(|host| host.serves()).count();
+        let out = self.hosts.iter().filter(|host| !host.serves() && host.silent_ms.is_none());
+        let mut capacity = Capacity {
+            condition: Condition::Ok,
+            serving,
+            expected: expected.len(),
+            remaining_instances: out
+                .filter_map(|host| host.health.as_ref()?.serving)
+                .fold(0, u32::saturating_add),
+            others_serving: count(HostStatus::serves) - serving,
+            recovering: count(HostStatus::is_recovering),
+        };
+
+        let has_failure =
+            expected.iter().any(|host| !host.serves() && !host.is_changing_normally());
+        // A standby cannot take the place of the host that has the data.
+        let is_unserved = self.completed.is_some()
+            && !self
+                .hosts
+                .iter()
+                .any(|host| !host.stands_by && (host.serves() || host.is_out_as_planned()));
+        let is_disk_ahead = self.disk_ahead().is_some();
+        let is_unsound = is_disk_ahead
+            || capacity.recovering > 0
+            || self.excluded_on_quarantined().next().is_some();
+        capacity.condition = match has_failure || is_unserved {
+            _ if self.stopped.is_some() && !is_disk_ahead => Condition::Stopped,
+            true if !capacity.serves() => Condition::Down,
+            false if !is_unsound => Condition::Ok,
+            _ => Condition::Degraded,
+        };
+        capacity
+    }
+
+    /// The hosts that should be in service.
+    fn expected_hosts(&self) -> Vec<&HostStatus> {
+        // A host that is still fetching its first release counts only if no other host serves.
         let none_serves = self.completed.is_some() && !self.hosts.iter().any(HostStatus::serves);
         let is_deserted = none_serves && !self.hosts.iter().any(HostStatus::is_included);
         let should_serve = |host: &&HostStatus| {
             let has_release = host.current.is_some()
                 || (self.completed.is_some() && (host.counted || host.last_failure.is_some()));
             let is_due = has_release || none_serves || self.awaits_grant_for(host);
-            (is_due && host.is_included()) || (is_deserted && host.has_dead_transfer())
+            let is_stranded =
+                host.has_dead_transfer() && !host.stands_by && host.excluded.is_none();
+            (is_due && host.is_included()) || (is_deserted && is_stranded)
         };
-        let hosts: Vec<&HostStatus> = self.hosts.iter().filter(should_serve).collect();
-        let serving = hosts.iter().filter(|host| host.serves()).count();
-        let failing =
-            hosts.iter().filter(|host| !host.serves() && !host.is_changing_normally()).count();
-        let out = hosts.iter().filter(|host| !host.serves() && host.silent_ms.is_none());
-        let remaining_instances =
-            out.filter_map(|host| host.health.as_ref()?.serving).fold(0, u32::saturating_add);
-        let condition = match (failing, serving) {
-            (0, _) if self.disk_ahead().is_some() => Condition::Degraded,
-            _ if self.stopped.is_some() && self.disk_ahead().is_none() => Condition::Stopped,
-            _ if self.completed.is_some() && self.hosts.iter().all(|host| host.stands_by) => {
-                Condition::Down
-            }
-            (0, _) if self.excluded_on_quarantined().next().is_none() => Condition::Ok,
-            (0, _) => Condition::Degraded,
-            (_, 0) if remaining_instances == 0 => Condition::Down,
-            _ => Condition::Degraded,
-        };
-        Capacity { condition, serving, expected: hosts.len(), remaining_instances }
+        self.hosts.iter().filter(should_serve).collect()
+    }
+
+    /// The hosts whose failure matters. An excluded host is one of them if no other is left.
+    pub fn needed_hosts(&self) -> impl Iterator<Item = &HostStatus> {
+        let is_deserted = !self.hosts.iter().any(HostStatus::is_included);
+        self.hosts.iter().filter(move |host| {
+            host.is_included() || (is_deserted && host.parked.is_none() && !host.stands_by)
+        })
     }
 
     /// The hold of a host whose disk is ahead of the cluster's log.
@@ -163,7 +204,14 @@ impl ServiceStatus {
         } else {
             Condition::Degraded
         };
-        Capacity { condition, serving, expected, remaining_instances: 0 }
+        Capacity {
+            condition,
+            serving,
+            expected,
+            remaining_instances: 0,
+            others_serving: 0,
+            recovering: 0,
+        }
     }
 
     /// Whether the host is expected to be unreachable, because its system change is still within
@@ -191,8 +239,12 @@ impl HostStatus {
     /// Whether the host stays drained for a transfer that its agent or the log has not survived.
     fn has_dead_transfer(&self) -> bool {
         let is_lost = self.parked.as_ref().is_some_and(|by| by.name == Operator::LOST_TRANSFER);
-        let is_dead = is_lost || (self.is_transferring() && self.silent_ms.is_some());
-        is_dead && !self.stands_by && self.excluded.is_none()
+        is_lost || (self.is_transferring() && self.silent_ms.is_some())
+    }
+
+    /// Whether a drain, a running transfer or an update explains why the host does not serve.
+    fn is_out_as_planned(&self) -> bool {
+        self.is_changing_normally() || (self.parked.is_some() && !self.has_dead_transfer())
     }
 
     /// Whether the service is healthy on this host, but its balancer sends it no requests. The
@@ -200,13 +252,14 @@ impl HostStatus {
     #[must_use]
     pub fn awaits_balancer(&self) -> bool {
         let Some(health) = &self.health else { return false };
-        let is_healthy = health.up() == health.instances.len()
-            && !health.crash_loop
-            && health.ready != Some(false)
-            && health.probe.as_ref().is_none_or(|probe| probe.passed);
-        // `standing` is the target's health in the balancer, which agents of all versions report
-        // only as text.
-        is_healthy && (health.standing() == "initial" || crate::sentences::gets_no_requests(health))
+        match health.balancer_state() {
+            BalancerState::Unknown | BalancerState::InService => false,
+            BalancerState::Unhealthy => health.passes_probe(),
+            BalancerState::Initial | BalancerState::Absent | BalancerState::Other => {
+                health.passes_probe()
+                    || (health.is_up() && health.probe.is_none() && !health.crash_loop)
+            }
+        }
     }
 
     /// Whether the service keeps exiting, though it may be up at this moment.
@@ -215,20 +268,41 @@ impl HostStatus {
         self.health.as_ref().is_some_and(|health| health.crash_loop)
     }
 
-    /// Whether the host is reachable and should serve its release, but does not.
+    /// Whether the service has been crashing, but now passes its probe and is in its balancer.
     #[must_use]
-    pub fn is_failing(&self) -> bool {
-        let is_expected = self.current.is_some() && self.is_included();
-        let is_steady = self.change.is_none() && self.system.is_none() && self.silent_ms.is_none();
-        is_expected && is_steady && !self.serves()
+    pub fn is_recovering(&self) -> bool {
+        self.is_crash_looping() && self.serves()
     }
 
-    /// Whether it is in service, reachable, and not in a crash loop.
+    /// Whether the host has a release and no change, and is reachable, but does not serve.
+    pub(crate) fn is_out(&self) -> bool {
+        let is_steady = self.change.is_none() && self.system.is_none() && self.silent_ms.is_none();
+        self.current.is_some() && is_steady && !self.serves()
+    }
+
+    /// Whether the host is out of service because of its own processes, so that the release may be
+    /// at fault.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        self.is_out()
+            && !self.awaits_balancer()
+            && !self.health.as_ref().is_some_and(Health::passes_probe)
+    }
+
+    /// Whether it is in service and reachable. A process in a crash loop is often up for a moment,
+    /// so its probe and its balancer must confirm that it serves.
     #[must_use]
     pub fn serves(&self) -> bool {
+        let is_confirmed = |health: &Health| {
+            health.passes_probe()
+                && matches!(
+                    health.balancer_state(),
+                    BalancerState::InService | BalancerState::Unknown
+                )
+        };
         self.availability() == Availability::In
             && self.silent_ms.is_none()
-            && !self.is_crash_looping()
+            && self.health.as_ref().is_none_or(|health| !health.crash_loop || is_confirmed(health))
     }
 
     fn is_changing_normally(&self) -> bool {
@@ -241,88 +315,15 @@ impl HostStatus {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::v1;
-
-    fn host(state: &str) -> HostStatus {
-        let change =
-            |phase: HostPhase| Some(v1::Change { phase: phase.into(), ..Default::default() });
-        let out = HostStatus {
-            current: Some(v1::Release::default()),
-            availability: Availability::Out.into(),
-            ..Default::default()
-        };
-        let serving = HostStatus { availability: Availability::In.into(), ..out.clone() };
-        let drained_by = |name| HostStatus {
-            parked: Some(Operator::new(name, "").into()),
-            change: change(HostPhase::Parked),
-            ..out.clone()
-        };
-        match state {
-            "in" => serving,
-            "looping" => HostStatus {
-                health: Some(v1::Health { crash_loop: true, ..Default::default() }),
-                ..serving
-            },
-            "partly" => HostStatus {
-                health: Some(v1::Health { serving: Some(2), ..Default::default() }),
-                ..out
-            },
-            "partly-silent" => HostStatus { silent_ms: Some(9_000), ..host("partly") },
-            "silent" => HostStatus { silent_ms: Some(9_000), ..serving },
-            "changing" => HostStatus { change: change(HostPhase::Probing), ..out },
-            "stuck" => HostStatus { change: change(HostPhase::Stuck), ..out },
-            "drained" => HostStatus { parked: Some(v1::Operator::default()), ..out },
-            "saving" => drained_by(Operator::DATA_TRANSFER),
-            "saving-silent" => HostStatus { silent_ms: Some(9_000), ..host("saving") },
-            "interrupted" => drained_by(Operator::LOST_TRANSFER),
-            "new" => HostStatus { current: None, ..out },
-            _ => out,
-        }
+impl Health {
+    fn is_up(&self) -> bool {
+        self.up() == self.instances.len() && self.ready != Some(false)
     }
 
-    #[test]
-    fn host_awaiting_secrets_grant_degrades_service() {
-        let grant = v1::Remedy {
-            call: "GrantSecrets".into(),
-            host: Some("h2".into()),
-            ..Default::default()
-        };
-        let service = ServiceStatus {
-            hosts: vec![host("in"), HostStatus { host: "h2".into(), ..host("new") }],
-            completed: Some(v1::Release::default()),
-            holds: vec![v1::Hold { remedies: vec![grant], ..Default::default() }],
-            ..Default::default()
-        };
-        assert_eq!(service.capacity().to_string(), "DEGRADED, 1 of 2 in service");
-    }
-
-    #[test]
-    fn capacity_counts_only_hosts_expected_to_serve() {
-        for (hosts, expected) in [
-            ("in changing drained new", "OK, 1 of 2 in service"),
-            ("changing", "OK, 0 of 1 in service"),
-            ("drained", "OK, 0 of 0 in service"),
-            ("saving", "OK, 0 of 0 in service"),
-            ("saving-silent", "DOWN, 0 of 1 in service"),
-            ("interrupted", "DOWN, 0 of 1 in service"),
-            ("in interrupted", "OK, 1 of 1 in service"),
-            ("new new", "DOWN, 0 of 2 in service"),
-            ("", "DOWN, 0 of 0 in service"),
-            ("partly out", "DEGRADED, 0 of 2 in service (2 instances still serve)"),
-            ("partly-silent", "DOWN, 0 of 1 in service"),
-            ("in out", "DEGRADED, 1 of 2 in service"),
-            ("in silent", "DEGRADED, 1 of 2 in service"),
-            ("out looping stuck", "DOWN, 0 of 3 in service"),
-        ] {
-            let service = ServiceStatus {
-                hosts: hosts.split_whitespace().map(host).collect(),
-                completed: Some(v1::Release::default()),
-                ..Default::default()
-            };
-            assert_eq!(service.capacity().to_string(), expected, "{hosts}");
-        }
+    fn passes_probe(&self) -> bool {
+        self.is_up() && self.probe.as_ref().is_some_and(|probe| probe.passed)
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -3,14 +3,12 @@
 use crate::{ClientError, Exit};
 
 /// The suggested next step for a host's certificate that expires.
-pub const RENEW_HOST_HINT: &str = "renew it with `deployinator ca renew` in a fleet from setup, or else with `deployinator ca host HOST`";
+pub const RENEW_HOST_HINT: &str = "renew it on the machine that has the CA: `deployinator ca renew` in a fleet from \
+     setup, or else `deployinator ca host HOST`";
 
 /// The suggested next step for a CA that expires.
-pub const REPLACE_CA_HINT: &str = "replace it with `deployinator ca replace` in a fleet from setup, or else as the \
-     manual's page on access describes";
-
-const EXPIRED_HINT: &str = "in a fleet from setup, an admin renews all certificates: `deployinator ca renew`. In \
-     other fleets: `deployinator ca host HOST` or `deployinator ca person NAME`";
+pub const REPLACE_CA_HINT: &str = "replace it from an admin's machine: `deployinator ca replace` in a fleet from setup, \
+     or else as the manual's page on access describes";
 
 /// A command's error, with its exit code and advice.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,19 +72,12 @@ impl From<ClientError> for Failure {
             text = format!("{text}: {source}");
             next = source.source();
         }
-        let is_expired = matches!(&error, ClientError::Refused { reason, .. } if tls::TrustError::is_expiry(reason));
         let kind = match &error {
             ClientError::Unreachable { .. } => FailureKind::Unreachable,
             ClientError::Refused { reason, .. } => crate::sentences::refusal_kind(reason),
             _ => FailureKind::Other,
         };
-        Self {
-            kind,
-            fleet: None,
-            exit: error.exit(),
-            text,
-            next: if is_expired { Some(EXPIRED_HINT.into()) } else { error.next() },
-        }
+        Self { kind, fleet: None, exit: error.exit(), text, next: error.next() }
     }
 }
 

@@ -10,6 +10,7 @@
 //! Out of scope: the layout of output. This crate provides only the shared wording, so that all
 //! clients agree.
 
+pub mod actions;
 pub mod advice;
 pub mod application;
 pub mod archive;
@@ -42,8 +43,8 @@ pub mod warrant;
 
 pub use calls::Call;
 pub use client::{
-    AUTHENTICATION_HINT, Address, Attempt, Client, ClientError, DEFAULT_PORT, DataStream, Events,
-    InvalidAddress, Logs, Patience, RunOutput, Step, Timeouts, WaitNotice, Watch,
+    AUTHENTICATION_HINT, Address, Attempt, Client, ClientError, DEFAULT_PORT, DataStream, Download,
+    Events, InvalidAddress, Logs, Patience, RunOutput, Step, Timeouts, WaitNotice, Watch,
 };
 pub use condition::{Capacity, Condition};
 pub use convert::{

@@ -1,6 +1,8 @@
 //! The warnings about further copies of a service that has persistent folders.
 
-use model::{Release, ServiceName, definition::DataMode, fleet::since, secrets::list};
+use model::{
+    Release, ServiceName, advice::SetPolicy, definition::DataMode, fleet::since, secrets::list,
+};
 
 use crate::v1::ServiceStatus;
 
@@ -24,7 +26,7 @@ impl ServiceStatus {
             && beside.or(self.effective_policy().beside).unwrap_or(true)
             && !current.is_exclusive(&service);
         let advice = if level < since::DATA_HOSTS {
-            "A policy with beside = false stops the old one first"
+            &format!("`{}` stops the old one first", SetPolicy::StopFirst(&self.service))
         } else {
             "In deployinator.toml, set data = \"exclusive\" to stop the old one first. If two processes are safe, as with \
              SQLite or uploads, set \"one-host\", or \"per-host\" for a separate folder on each host"

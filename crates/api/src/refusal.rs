@@ -4,7 +4,11 @@ mod hints;
 
 use std::net::SocketAddr;
 
-use model::{ServiceName, fleet::Refusal, output::redact};
+use model::{
+    ServiceName,
+    fleet::{Fleet, Refusal, Rejection},
+    output::redact,
+};
 use serde_json::Value;
 use tonic::{Code, Status, metadata::MetadataValue};
 
@@ -137,16 +141,26 @@ impl From<Invalid> for Status {
 /// Converts a refusal from the fleet machine.
 #[must_use]
 pub fn refused(refusal: &Refusal) -> Status {
-    to_status(refusal, None)
+    to_status(refusal, None, &[])
 }
 
 /// Like [`refused`], but names `service` in the suggested next step.
 #[must_use]
 pub fn refused_for_service(service: &ServiceName, refusal: &Refusal) -> Status {
-    to_status(refusal, Some(service))
+    to_status(refusal, Some(service), &[])
 }
 
-fn to_status(refusal: &Refusal, service: Option<&ServiceName>) -> Status {
+/// Like [`refused_for_service`], for a request whose next step may be a rollback.
+#[must_use]
+pub fn refused_in_fleet(fleet: &Fleet, service: &ServiceName, refusal: &Refusal) -> Status {
+    let release = match refusal {
+        Refusal::Rejected(Rejection::ReleaseInUse { release, .. }) => Some(release),
+        _ => None,
+    };
+    to_status(refusal, Some(service), &fleet.rollback_group(service, release))
+}
+
+fn to_status(refusal: &Refusal, service: Option<&ServiceName>, group: &[ServiceName]) -> Status {
     if matches!(refusal, Refusal::UnknownService { service, .. } if service.is_system()) {
         let next = "add a [system] table to the hosts' configuration, and restart their agents; the fleet needs level 3";
         return status(
@@ -169,7 +183,7 @@ fn to_status(refusal: &Refusal, service: Option<&ServiceName>) -> Status {
             code,
             Exit::Rejected,
             refusal.to_string(),
-            hints::next_step(refusal, service).as_deref(),
+            hints::next_step(refusal, service, group).as_deref(),
         ),
     )
 }
@@ -221,8 +235,6 @@ pub fn hint_of(status: &Status) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use model::fleet::Rejection;
-
     use super::*;
 
     #[test]

@@ -9,7 +9,8 @@ use prost_types::{
 
 /// The releases whose proto files are recorded, without comments. To add one:
 /// `RECORD_DESCRIPTORS=COMMIT cargo test -p api released`.
-const RELEASES: [&str; 6] = ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0", "aaa284c1", "00653f6b"];
+const RELEASES: [&str; 7] =
+    ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0", "aaa284c1", "00653f6b", "e3706def"];
 
 /// The definitions that a client can rely on, by their path.
 type Signatures = BTreeMap<String, String>;

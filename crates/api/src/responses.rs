@@ -27,6 +27,9 @@ impl Stale {
     /// The suggested next step.
     #[must_use]
     pub fn hint(&self) -> String {
+        if let Some(hint) = self.renewal_hint() {
+            return hint.to_owned();
+        }
         if self.is_election() && !self.missing.is_empty() {
             return format!(
                 "retry in a few seconds: a majority of the voters responds. If this lasts, start the agents on {}, \

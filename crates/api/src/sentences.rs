@@ -21,7 +21,8 @@ const RECOVERY_STEPS: [(&str, &str); 5] = [
     ("cluster choose --log", "--keep-log"),
 ];
 
-/// Finds the commands in backquotes. A program's output stays text.
+/// Finds the commands in backquotes. A program's output stays text. The message must not be wrapped
+/// yet, because a command's meaning can depend on its line.
 #[must_use]
 pub fn advice(message: &str) -> Advice {
     // The hint for an outdated voter names the log to discard, but `recover` takes the other.
@@ -57,7 +58,8 @@ pub fn advice(message: &str) -> Advice {
 }
 
 fn command(arguments: &str, text_before: &str) -> Command {
-    // `--lost` is only for a dead host, but `hosts remove` also has other uses.
+    // `--lost` is only for a dead host, but `hosts remove` also has other uses. Released agents
+    // and `RemoveHost::when_gone` mark a dead one with this word.
     let may_be_alive =
         arguments.starts_with("hosts remove") && !text_before.contains("permanently");
     if let Some((step, rest)) = arguments.split_once(" --reason WHY").filter(|_| !may_be_alive) {
@@ -72,13 +74,26 @@ fn command(arguments: &str, text_before: &str) -> Command {
     }
 
     match arguments.splitn(3, ' ').collect::<Vec<_>>()[..] {
-        ["ca", "new", ..] | ["fleets" | "--fleet", ..] => Command::Local(arguments.into()),
-        ["rollback", service, options] if options.starts_with("--") => {
-            Command::Rollback { service: service.into(), options: options.into() }
+        ["ca", "new", ..] | ["fleets" | "--fleet" | "--agent" | "--tls", ..] => {
+            Command::Local(arguments.into())
         }
+        ["rollback", ..] => rollback(arguments),
         ["history", service] => Command::History { service: service.into() },
         _ => Command::Other(without_aliases(arguments)),
     }
+}
+
+fn rollback(arguments: &str) -> Command {
+    let mut words = arguments.split(' ').skip(1).peekable();
+    let mut services = Vec::from_iter(words.next_if(|it| !it.starts_with("--")).map(str::to_owned));
+    let mut options = String::new();
+    while let Some(word) = words.next() {
+        match word {
+            "--service" => services.extend(words.next().map(str::to_owned)),
+            _ => options.extend([" ", word]),
+        }
+    }
+    Command::Rollback { arguments: arguments.into(), services, options }
 }
 
 /// Agents suggest the names that every command line has.
@@ -124,15 +139,37 @@ pub(crate) fn ends_with_an_admit(hold: &Hold) -> bool {
     hold.ends_when.contains("hosts admit")
 }
 
-pub(crate) fn gets_no_requests(health: &Health) -> bool {
-    health.standing().starts_with("it gets no requests")
+/// A target's health in its balancer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BalancerState {
+    /// There is no balancer, or it has not answered yet.
+    Unknown,
+    InService,
+    Initial,
+    Unhealthy,
+    Absent,
+    /// The target is draining or unused.
+    Other,
+}
+
+impl Health {
+    pub(crate) fn balancer_state(&self) -> BalancerState {
+        match self.standing() {
+            "" => BalancerState::Unknown,
+            "in service" => BalancerState::InService,
+            "initial" => BalancerState::Initial,
+            "absent" => BalancerState::Absent,
+            text if text.starts_with("unhealthy") => BalancerState::Unhealthy,
+            _ => BalancerState::Other,
+        }
+    }
 }
 
 /// Rewords an event for people. JSON keeps the agent's text.
 #[must_use]
 pub fn in_plain_words(text: &str) -> String {
     if let Some(rest) = text.strip_prefix("slot of ") {
-        return format!("rollout lock of {rest}");
+        return format!("upgrade lock of {rest}");
     }
     // That a host has its turn shows in its first step.
     text.trim_start_matches("granted → ").replace("failed while granted", "failed while preparing")
@@ -158,6 +195,8 @@ pub fn refuses_id(reason: &str, id: &str) -> bool {
 impl Notice {
     /// The prefix of a host's notice about a full disk.
     pub const FULL_DISK: &str = "has a full disk";
+    /// The prefix of a host's notice about persistent folders whose disk is no longer mounted.
+    pub const MISSING_DISK: &str = "lacks a disk";
     /// The prefix of a notice about a quarantined or unrecorded release.
     pub const WRONG_RELEASE: &str = "serves a wrong release";
     /// The prefix of a notice about a reachable voter or learner whose log stays behind.
@@ -170,20 +209,37 @@ impl Notice {
     pub const OLD_SETTINGS: &str = "has outdated roles or sites";
     /// The prefix of a notice about a data host whose disk is from before a migration.
     pub const UNMIGRATED: &str = "has data from before a migration";
+    /// The prefix of a notice about a balancer that keeps answering with a permanent error.
+    pub const REFUSED: &str = "is refused by the balancer";
+    /// The prefix of a notice about a certificate that is about to expire, or has expired.
+    pub const RENEWAL_DUE: &str = "needs a renewal now";
+    /// The prefix of a notice about a front host with an expired certificate of a site.
+    pub const SITE_EXPIRED: &str = "turns visitors away";
 
     /// Whether this notice makes `status --check` fail.
     #[must_use]
     pub fn is_alarming(&self) -> bool {
         let prefixes = [
             Self::FULL_DISK,
+            Self::MISSING_DISK,
             Self::WRONG_RELEASE,
             Self::LAGGING,
             Self::RETURNED,
             Self::NO_VISITORS,
             Self::OLD_SETTINGS,
             Self::UNMIGRATED,
+            Self::REFUSED,
+            Self::RENEWAL_DUE,
+            Self::SITE_EXPIRED,
         ];
         prefixes.iter().any(|prefix| self.text.starts_with(prefix))
+    }
+
+    /// Whether this notice names an action. Each alarming one does.
+    #[must_use]
+    pub fn needs_action(&self) -> bool {
+        let signs = ["`deployinator", " sends no health checks to ", "upgrade all agents"];
+        self.is_alarming() || signs.iter().any(|sign| self.text.contains(sign))
     }
 }
 
@@ -202,6 +258,19 @@ impl Stale {
 
     /// Starts the reason if a majority responds. Clients of other versions rely on it.
     const ELECTION: &str = "no leader is known; an election may be in progress";
+
+    /// Start the reason after an expiry. Clients of other versions rely on them.
+    pub const CERTIFICATE_EXPIRED: &str = "no leader answers, because a certificate has expired";
+    pub const CA_EXPIRED: &str = "no leader answers, because the CA has expired";
+
+    /// The way out, if an expiry is the reason.
+    #[must_use]
+    pub fn renewal_hint(&self) -> Option<&'static str> {
+        if self.reason.starts_with(Self::CA_EXPIRED) {
+            return Some(crate::REPLACE_CA_HINT);
+        }
+        self.reason.starts_with(Self::CERTIFICATE_EXPIRED).then_some(crate::RENEW_HOST_HINT)
+    }
 
     /// There is no leader, and these of the cluster's `voters` do not respond.
     #[must_use]

@@ -13,8 +13,8 @@ pub(crate) fn print(Failure { exit, text, next, fleet, .. }: &Failure, json: boo
         render::audience::switch_to(fleet);
     }
     if json {
-        let next = next.as_deref().map(render::audience::advise);
         let text = json!({ "error": text, "next": next, "exit_code": exit.code() });
+        let text = render::audience::advise_json(text);
         // If the write fails, the exit code still reports the failure.
         let _ = writeln!(std::io::stdout(), "{}", sanitize_json(&redact(&text.to_string())));
         return;

@@ -185,8 +185,8 @@ async fn joint_rollback_is_one_request_or_is_refused() {
     let mut status = status_with(|it| it.floor = 0);
     status.services[0].migrations = vec![v1::Migration {
         release: "dir-0000".into(),
-        host: None,
         state: state(MigrationWord::Succeeded),
+        ..Default::default()
     }];
     status
         .services

@@ -1,5 +1,6 @@
 //! Runs the CLI binary against scripted agents. All tests share one test binary, to save link time.
 
+mod advice;
 mod archives;
 mod arguments;
 mod channel;

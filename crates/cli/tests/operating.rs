@@ -341,7 +341,7 @@ async fn status_lists_holds_once_and_actionable_first() {
     assert_eq!(output.out.matches("fetches the release").count(), 1, "{}", output.out);
     let position = |expected: &str| output.out.find(expected).unwrap();
     assert!(
-        position("h2 is unreachable and holds a rollout lock") < position("fetches the release"),
+        position("h2 is unreachable and holds an upgrade lock") < position("fetches the release"),
         "{}",
         output.out
     );

@@ -100,6 +100,20 @@ async fn empty_policy_on_standard_input_is_confirmed_on_the_terminal() {
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
+async fn empty_policy_asks_before_it_turns_off_a_probation() {
+    let (agent, file) = gated_agent_and_file("").await;
+    if let Some(Ok(status)) = &mut agent.script().status {
+        let policy = model::policy::Policy::default();
+        status.services[0].policy = Some(v1::Policy { probation_ms: 300_000, ..policy.into() });
+    }
+    let arguments = format!("policy set {}", file.path().display());
+    let Some(output) = on_terminal(&agent, &arguments, "no\n").await else { return };
+    assert_eq!((output.code, operations(&agent).len()), (Some(5), 0), "{}", output.out);
+    assert!(output.out.contains("turn off the probation"), "{}", output.out);
+}
+
+#[tokio::test]
+#[ignore = "needs script(1)"]
 async fn on_a_terminal_removing_a_gate_needs_confirmation() {
     for (text, option, input, code) in [
         ("", "", "no\n", 5),

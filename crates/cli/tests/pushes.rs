@@ -75,5 +75,5 @@ async fn finished_watch_is_short_and_names_only_what_was_pushed() {
 async fn event_calls_a_slot_a_rollout_lock() {
     let broken = EventKind::LockBroken { lock: "slot of h1".into(), by: Operator::default() };
     let agent = agent(vec![event(7, broken), send_end(Outcome::Completed)]).await;
-    assert_contains(&run(&[&agent], &["watch", "web"]).await, &["rollout lock of h1"]);
+    assert_contains(&run(&[&agent], &["watch", "web"]).await, &["upgrade lock of h1"]);
 }

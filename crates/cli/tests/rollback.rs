@@ -116,7 +116,7 @@ async fn rollback_warns_about_queued_rollout() {
     let output = rollback(&agent, &[]).await;
     assert_contains(
         &output,
-        &["then r43 moves it to dir-2222", "`deployinator rollback web --to dir-0000`"],
+        &["then r43 moves it to dir-2222", "`deployinator rollback --service web --to dir-0000`"],
     );
 }
 

@@ -194,6 +194,8 @@ async fn degraded_service_without_hold_suggests_commands() {
     assert_contains(
         &output,
         &[
+            "needs action: h2 is unreachable",
+            "needs action: web is failing on h3",
             "`deployinator hosts remove h2 --reason WHY`",
             "`deployinator logs --service web --host h3`",
         ],
@@ -201,7 +203,7 @@ async fn degraded_service_without_hold_suggests_commands() {
     status.services[0].hosts.truncate(1);
     let output = run(&[&agent_with_statuses(vec![status]).await], &["status"]).await;
     assert!(
-        output.out.contains("web  running dir-1111") && !output.out.contains("next:"),
+        output.out.contains("web  running dir-1111") && !output.out.contains("needs action"),
         "{}",
         output.out
     );

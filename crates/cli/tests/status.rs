@@ -182,3 +182,18 @@ async fn blocked_push_is_told_once_and_its_subject_is_not_advice() {
     }
     assert!(!text.contains("h2"), "{text}");
 }
+
+#[tokio::test]
+async fn only_a_line_with_an_action_says_needs_action() {
+    let mut status = healthy(3);
+    status.services[0].quarantine =
+        vec![v1::Quarantine { release: "dir-2222".into(), rollout: Some(2), ..Default::default() }];
+    let notice = |text: &str| v1::Notice { hosts: vec!["h1".into()], text: text.into() };
+    status.notices.push(notice("has yet to delete the removed service mail"));
+    let output = show(status.clone()).await;
+    assert_contains(&output, &["a failed push of blog", "notice: h1: has yet to delete"]);
+    assert!(!output.out.contains("needs action"), "{}", output.out);
+
+    status.notices.push(notice("has a full disk: free some space"));
+    assert_contains(&show(status).await, &["needs action: h1: has a full disk"]);
+}

@@ -62,7 +62,7 @@ async fn a_pipe_gets_plain_lines_with_times_and_no_escapes() {
     let agent = agent(vec![wave(8), send_end(Outcome::Completed)]).await;
     let output = run(&[&agent], &WATCH).await;
     assert!(!output.out.contains('\x1b'), "{:?}", output.out);
-    assert!(output.out.starts_with("01:02:03.004"), "{}", output.out);
+    assert!(output.out.starts_with("1970-01-01 (UTC)\n01:02:03.004"), "{}", output.out);
 }
 
 #[tokio::test]

@@ -39,7 +39,7 @@ earlier ones key by key: tables are merged, and lists are replaced. Unknown keys
 with a unit: `\"500ms\"`, `\"5s\"`, `\"1m 30s\"`. In a path, a leading `~` is the home directory of the user who runs the agent.
 
 `deployinatord check` reports all problems, each with its file and key. To apply an edit, see
-[Change the configuration](guide/services.md#change-the-configuration).
+[Change the configuration](reference/services.md#change-the-configuration).
 
 ";
 
@@ -229,7 +229,7 @@ fn services() -> Vec<Key> {
             "service.NAME.first_policy",
             "absolute path",
             "none",
-            "A [policy file](guide/rollouts.md#a-first-policy) that applies only if the service has no policy and no release yet.",
+            "A [policy file](reference/rollouts.md#a-first-policy) that applies only if the service has no policy and no release yet.",
         ),
         key(
             "service.NAME.instances",
@@ -242,7 +242,7 @@ fn services() -> Vec<Key> {
             "service.NAME.instances_at_once",
             "1 to 64",
             "all",
-            "How many instances [are restarted at a time](guide/services.md#one-instance-at-a-time). Cannot be \
+            "How many instances [are restarted at a time](reference/services.md#one-instance-at-a-time). Cannot be \
              combined with `beside`.",
         ),
         key(
@@ -316,6 +316,12 @@ fn probe() -> Vec<Key> {
             "boolean",
             code(false),
             "For `\"http\"`, instead of `status`: any answer passes, except that 500 or more fails a new release.",
+        ),
+        key(
+            "service.NAME.probe.visitor",
+            "boolean",
+            code(false),
+            "For `\"http\"`: if the service has a site, always send its domain and HTTPS headers, as a visitor's request has them.",
         ),
         key(
             "service.NAME.probe.headers.HEADER",

@@ -59,6 +59,7 @@ fn example_parses_to_expected_settings() {
             path: "/healthz".into(),
             status: 200,
             lenient: false,
+            visitor: false,
             headers: BTreeMap::from([("Host".into(), "www.example.org".into())]),
             timeout: Duration::from_secs(2),
         }),
@@ -282,7 +283,7 @@ fn unknown_keys_are_rejected_at_any_depth() {
         "#,
         r#"
         20.toml: agent.lisen: unknown key; did you mean "listen"?
-        20.toml: service.web.probe.expect: unknown key; valid keys: kind, timeout, path, status, lenient, headers, service, command
+        20.toml: service.web.probe.expect: unknown key; valid keys: kind, timeout, path, status, lenient, visitor, headers, service, command
         20.toml: service.web.balancer.groop: unknown key; did you mean "group"?
         20.toml: service.web.prt: unknown key; did you mean "port"?
         20.toml: agnet: unknown key; did you mean "agent"?

@@ -163,10 +163,18 @@ impl ReleaseVariables {
         common: &BTreeMap<String, String>,
         root: &Path,
     ) -> Result<BTreeMap<String, String>, manifest::Error> {
-        let mut added = manifest::read(root, self.nix_store.as_deref())?
-            .environment(&self.cluster, self.service.as_ref());
+        let mut added = self.of_manifest(root)?;
         added.retain(|name, _| !self.configured.contains(name));
         Ok(common.clone().into_iter().chain(added).collect())
+    }
+
+    /// The variables that the manifest in `root` sets for this service and cluster.
+    pub(crate) fn of_manifest(
+        &self,
+        root: &Path,
+    ) -> Result<BTreeMap<String, String>, manifest::Error> {
+        let manifest = manifest::read(root, self.nix_store.as_deref())?;
+        Ok(manifest.environment(&self.cluster, self.service.as_ref()))
     }
 }
 

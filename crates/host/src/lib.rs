@@ -33,6 +33,7 @@ pub mod secrets;
 pub mod sharing;
 pub mod shutdown;
 pub mod signatures;
+pub mod sites;
 pub mod start_order;
 pub mod state_file;
 pub mod store;

@@ -18,7 +18,8 @@ use tracing::{error, warn};
 
 use crate::wiring::{self, HostContext, Wiring};
 
-/// Starts each service that has served and is not running. Returns their names.
+/// Starts each service that has served and is not running. Returns the services that must join
+/// their balancer: these, and those whose join has failed at an earlier attempt.
 pub async fn start_stopped(host_context: &HostContext<'_>) -> Vec<ServiceName> {
     let mut started = Vec::new();
     let mut services: Vec<_> = host_context.settings.services.iter().collect();
@@ -35,7 +36,7 @@ pub async fn start_stopped(host_context: &HostContext<'_>) -> Vec<ServiceName> {
     started
 }
 
-/// Returns whether the service was started.
+/// Returns whether the service runs, and must join its balancer.
 async fn rescue_one(
     host_context: &HostContext<'_>,
     service: &ServiceName,
@@ -49,6 +50,8 @@ async fn rescue_one(
     let configured = &configured.with_placement(&definition);
     if let Some(responder) = crate::responder::open(configured, &dir, &ledger, false) {
         responder.set_default_probe(definition.probe);
+        let domains = crate::sites::served_domains(&host_context.settings.agent.state_dir, service);
+        responder.set_domain(domains.into_iter().next());
         if let Err(fault) = responder.start().await {
             error!(%service, error = %Chain(&fault), "the balancer's health checks are not answered");
         }
@@ -75,8 +78,9 @@ async fn rescue_one(
         .clone()
         .unwrap_or_else(|| world.resolver().root(release));
     if !observed.nothing_runs() || runs_unrecorded(service, &folder) {
-        return Ok(false);
+        return Ok(ledger.returning && ledger::is_marked_returning(&dir));
     }
+    ledger::mark_returning(&dir);
     let lowest = Fence { incarnation: Incarnation::default(), revision: Revision(0) };
     let fence = observed.fence.max(ledger.fence).unwrap_or(lowest);
     world.rescue(fence, release).await.map_err(|denied| match denied {

@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
-use model::host::{Ledger, Side, Step};
+use model::host::{ChangeStep, Ledger, Side};
 use ports::{ProbeSpec, Prober, prober::ProbeFailure};
 use supervisor::responder::{self, Options, ResponderClient, Settings};
 
@@ -60,7 +60,7 @@ pub fn open(
 
 fn is_serving(ledger: &Ledger, instance: u32) -> bool {
     let Some(change) = &ledger.change else { return ledger.serving.is_some() };
-    matches!(change.phase.step(), Some(Step::Joining | Step::Soaking))
+    matches!(change.phase.step(), Some(ChangeStep::Joining | ChangeStep::Soaking))
         || change.batches.as_ref().is_some_and(|batches| !batches.current.contains(&instance))
 }
 

@@ -18,7 +18,7 @@ use supervisor::runs::{self, Attachment, Mode, Modes, Request, Run, RunInfo, Sta
 
 use crate::{
     clock,
-    driver::{Purpose, World},
+    driver::{LaunchPurpose, World},
     ledger, own_program,
     state_file::FileError,
 };
@@ -105,8 +105,9 @@ pub async fn start(
     let fence = ledger
         .fence
         .unwrap_or(Fence { incarnation: Incarnation::default(), revision: Revision(0) });
-    let mut launch =
-        world.prepare_launch(fence, &release, root, Purpose::Command(program, arguments)).await?;
+    let mut launch = world
+        .prepare_launch(fence, &release, root, LaunchPurpose::Command(program, arguments))
+        .await?;
     launch.environment.insert("DEPLOYINATOR_RUN".into(), id.clone());
     launch.environment.extend(term.map(|term| ("TERM".into(), term)));
     if utf8 {

@@ -6,6 +6,7 @@
 //! are left alone, so a release without `container` finds them again.
 
 pub(crate) mod obstacles;
+mod separate;
 
 use std::{
     collections::BTreeSet,
@@ -14,9 +15,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use config::{Definition, Settings};
+use config::Definition;
 use model::{ApplicationName, Release, ReleaseId, ServiceName, host::Ledger};
 
+pub use self::separate::{notice as separate_folders_notice, warning as account_warning};
 use crate::{
     data::{self, Data},
     images::{self, Images},
@@ -270,37 +272,4 @@ pub fn key_change_warning(
          does not see them, and loses new ones at each start. To keep new files, list the folder under persistent",
         Data::of(state, service).retained_dir()?.display()
     ))
-}
-
-/// Names a new folder of a directory release that two services list, but cannot share. The warning
-/// is printed after the host's name.
-#[must_use]
-pub fn account_warning(
-    settings: &Settings,
-    service: &ServiceName,
-    release: &Release,
-) -> Option<String> {
-    if release.id.is_image() {
-        return None;
-    }
-    let user = |name| settings.services.get(name).map(|it| &it.programs.user);
-    let folders =
-        |name| Definition::of(release, name, &BTreeSet::new()).unwrap_or_default().persistent;
-    let path = |name, folder| Data::of(&settings.agent.state_dir, name).locate(&[], folder);
-
-    let own_folders = folders(service);
-    own_folders.iter().filter(|it| !path(service, it).exists()).find_map(|folder| {
-        // If the folder is new to both, only one of them warns.
-        let other = release.services().map(|it| &it.name).find(|other| {
-            user(other).is_some_and(|it| Some(it) != user(service))
-                && folders(other).contains(folder)
-                && (*other < service || path(other, folder).exists())
-        })?;
-        Some(format!(
-            "runs {service} and {other} under different accounts, so each gets its own folder {}. To share it, give \
-             {service} the user of {other} in the hosts' configuration, and move {} away",
-            folder.display(),
-            path(service, folder).display()
-        ))
-    })
 }

@@ -30,7 +30,10 @@ use config::Definition;
 use model::{Release, ReleaseId, ServiceName};
 use ports::supervisor::Account;
 
-pub(crate) use self::{disks::mount_points, image::target_of};
+pub(crate) use self::{
+    disks::{has_doubtful_disk, mount_points},
+    image::target_of,
+};
 use crate::{
     data::{self, Data},
     images::{Image, Images},
@@ -509,7 +512,7 @@ fn create_below(base: &Path, relative: &Path) -> io::Result<()> {
 fn copy_file(from: &Path, metadata: &Metadata, to: &Path) -> io::Result<()> {
     let disk = rustix::fs::statvfs(to.parent().unwrap_or(to))?;
     let needed = metadata.len() + dirstore::Limits::default().reserve_bytes;
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
+    if atomicfile::free_bytes(&disk) < needed {
         return Err(io::ErrorKind::StorageFull.into());
     }
     fs::copy(from, to)?;

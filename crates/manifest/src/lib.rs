@@ -11,6 +11,7 @@ mod file;
 mod image;
 mod image_warnings;
 mod mistakes;
+mod schedulers;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ pub use self::{
     file::{read, schema_of},
     image::{CommandError, check_image, image_argv, is_temporary_volume},
     mistakes::{likely_mistakes, without_services},
+    schedulers::{is_scheduler, schedulers},
     tables::parse,
 };
 

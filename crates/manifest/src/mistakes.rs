@@ -2,6 +2,7 @@
 //! warnings, because the file may be meant for another tool.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::Read as _,
     path::{Path, PathBuf},
@@ -42,6 +43,7 @@ pub fn likely_mistakes(
                 warnings.unwrap_or_default(),
                 unexpanded_ports(&bytes),
                 linked_assets(root, &bytes),
+                database_files(&bytes),
                 wrapped.unwrap_or_default(),
             ]
             .concat()
@@ -170,6 +172,22 @@ fn linked_assets(root: &Path, bytes: &[u8]) -> Vec<String> {
     };
     let folders = application.services.iter().filter_map(|service| service.assets.as_ref());
     folders.filter(|folder| folder.is_relative()).filter_map(warning).collect()
+}
+
+/// Finds SQLite files that are listed as persistent folders.
+fn database_files(bytes: &[u8]) -> Vec<String> {
+    let manifest = crate::parse(bytes).unwrap_or_default();
+    let Ok(Some(application)) = manifest.application() else { return Vec::new() };
+    let is_database = |path: &&PathBuf| {
+        path.extension().is_some_and(|it| it == "db" || it == "sqlite" || it == "sqlite3")
+    };
+    let paths = application.services.iter().flat_map(|service| &service.persistent);
+    let warning = |path: &PathBuf| {
+        format!(
+            "persistent makes {path:?} a folder, which SQLite cannot open. Keep the database in a folder such as storage, and list that"
+        )
+    };
+    BTreeSet::from_iter(paths.filter(is_database)).into_iter().map(warning).collect()
 }
 
 /// Finds programs that hard-code the store path `root`, as Nix's `wrapProgram` wrappers do. Such a

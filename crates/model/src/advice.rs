@@ -2,8 +2,11 @@
 //!
 //! Remedies are structured values, so that the API can offer each as a call and as a CLI command.
 
+mod commands;
+
 use std::{fmt, ops::AddAssign};
 
+pub use self::commands::{RemoveHost, Rollback, SetPolicy};
 use crate::{
     HostId, JobName, ReleaseId, Revision, RolloutId, ServiceName, fleet::Verdict, time::WallTime,
 };
@@ -24,7 +27,8 @@ pub enum Remedy {
     Restart(ServiceName),
     /// Push a release that the operator builds to these services.
     PushFix(Vec<ServiceName>),
-    RollBack(ReleaseId, ServiceName),
+    /// Roll these services back together.
+    RollBack(ReleaseId, Vec<ServiceName>),
     /// Run a failed migration again, and continue its rollout.
     RetryMigration(ReleaseId, ServiceName),
     /// Abort the rollout.
@@ -104,6 +108,12 @@ impl From<Remedy> for Part {
 pub struct Advice(pub Vec<Part>);
 
 impl Advice {
+    /// Waits for `condition`, or else removes the host that it needs.
+    pub(crate) fn or_remove(condition: &str, host: Option<&HostId>) -> Self {
+        let text = format!("{condition}. If it {}", RemoveHost::GONE);
+        Self(vec![text.into(), Remedy::Remove(host.cloned()).into()])
+    }
+
     /// The remedies, in order of appearance.
     pub fn remedies(&self) -> impl Iterator<Item = &Remedy> {
         self.0.iter().filter_map(|part| {
@@ -170,7 +180,9 @@ impl fmt::Display for Remedy {
             Self::Start(service) => write!(f, "start {service}"),
             Self::Restart(service) => write!(f, "restart {service}"),
             Self::PushFix(_) => f.write_str("push a fix"),
-            Self::RollBack(release, service) => write!(f, "roll {service} back to {release}"),
+            Self::RollBack(release, services) => {
+                write!(f, "roll {} back to {release}", crate::secrets::list(services))
+            }
             Self::RetryMigration(release, service) => {
                 write!(f, "retry the migration of {release} of {service}")
             }

@@ -26,6 +26,7 @@ pub const NEW_KEYS: &[NewKey] = &[
         workaround: r#"change its line to probe = { kind = "tcp" }"#,
         ..NewKey::new("service.probe.lenient", since::HEALTH_KEYS)
     },
+    NewKey::new("service.probe.visitor", since::VISITOR_PROBES),
 ];
 /// The most jobs that agents read below [`since::CRONTABS`].
 const OLD_MAX_JOBS: usize = 32;
@@ -121,15 +122,19 @@ impl Definition {
 
     fn sets(&self, path: &str) -> bool {
         match path.strip_prefix("service.") {
-            Some("probe.lenient") => {
-                let mut probes = self.services.iter().filter_map(|it| it.keys.get("probe"));
-                probes.any(|probe| probe.contains(" lenient = ") && !probe.contains(" command = "))
-            }
+            Some("probe.lenient") => self.has_probe_with(" lenient = "),
+            Some("probe.visitor") => self.has_probe_with(" visitor = "),
             Some(key) => self.services.iter().any(|service| service.keys.contains_key(key)),
             None if path == "name" => self.name.is_some(),
             None if path == "job" => !self.jobs.is_empty(),
             None => self.tasks.contains_key(path),
         }
+    }
+
+    /// A command probe does not count, because its arguments may contain any text.
+    fn has_probe_with(&self, assignment: &str) -> bool {
+        let mut probes = self.services.iter().filter_map(|service| service.keys.get("probe"));
+        probes.any(|probe| probe.contains(assignment) && !probe.contains(" command = "))
     }
 }
 

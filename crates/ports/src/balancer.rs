@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use model::HostId;
 pub use model::host::TargetHealth;
 
-use crate::Fault;
+use crate::{Fault, FaultKind};
 
 /// One host's entry in a balancer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,9 +133,58 @@ pub fn combine_health<N: std::fmt::Display>(all: &[(N, TargetHealth)]) -> Target
     }
 }
 
+/// Collects the results of one call for several groups or targets. A missing group is the error
+/// only if nothing else has failed, because callers take it to mean that no requests arrive.
+pub fn combine_results<T>(results: Vec<Result<T, Fault>>) -> Result<Vec<T>, Fault> {
+    let mut values = Vec::new();
+    let mut missing = None;
+    for result in results {
+        match result {
+            Ok(value) => values.push(value),
+            Err(fault) if fault.kind == FaultKind::MissingGroup => {
+                missing = missing.or(Some(fault));
+            }
+            Err(fault) => return Err(fault),
+        }
+    }
+    missing.map_or(Ok(values), Err)
+}
+
+/// Like [`combine_health`], for a target's groups that may fail to answer. While another group has
+/// the target, a missing group is only a permanent error.
+pub fn combine_groups<N: std::fmt::Display>(
+    groups: Vec<Result<(N, TargetHealth), Fault>>,
+) -> Result<TargetHealth, Fault> {
+    let is_registered = groups.iter().flatten().any(|(_, health)| *health != TargetHealth::Absent);
+    match combine_results(groups) {
+        Ok(all) => Ok(combine_health(&all)),
+        Err(fault) if fault.kind == FaultKind::MissingGroup && is_registered => {
+            Err(Fault { kind: FaultKind::Permanent, ..fault })
+        }
+        Err(fault) => Err(fault),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn group_counts_as_missing_only_if_no_other_has_the_target() {
+        use FaultKind::{MissingGroup, Permanent, Throttled};
+        let fault = |kind| Fault::new(kind, "ask", "no");
+        for (other, expected) in [
+            (Ok(TargetHealth::Absent), MissingGroup),
+            (Err(MissingGroup), MissingGroup),
+            (Ok(TargetHealth::InService), Permanent),
+            (Ok(TargetHealth::Draining), Permanent),
+            (Err(Throttled), Throttled),
+        ] {
+            let answer = other.clone().map(|health| ("api", health)).map_err(fault);
+            let combined = combine_groups(vec![Err(fault(MissingGroup)), answer]);
+            assert_eq!(combined.unwrap_err().kind, expected, "{other:?}");
+        }
+    }
 
     #[test]
     fn combined_health_is_the_worst_health() {

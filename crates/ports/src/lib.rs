@@ -11,6 +11,7 @@ pub mod alarm;
 pub mod balancer;
 pub mod channel;
 pub mod fault;
+pub mod format;
 pub mod fuzz;
 pub mod inventory;
 pub mod lifecycle;

@@ -17,9 +17,13 @@ pub enum ProbeSpec {
         path: String,
         /// The expected status.
         status: u16,
-        /// Any status below 500 passes, and any other is a [`ProbeFailure::ServerError`].
+        /// Any status is accepted, but see [`ProbeFailure::TurnedAway`] and
+        /// [`ProbeFailure::ServerError`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         lenient: bool,
+        /// The probe of a site always arrives as a visitor does: see [`Self::for_domain`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        visitor: bool,
         /// The request headers, including `Host` if needed.
         headers: BTreeMap<String, String>,
         /// Timeout for one response.
@@ -55,6 +59,27 @@ impl ProbeSpec {
         | Self::Grpc { timeout, .. }
         | Self::Command { timeout, .. }) = self;
         *timeout
+    }
+
+    /// Whether this probe of a site arrives as a visitor does. Without the key `visitor`, only a
+    /// new release's lenient probe does, so that an upgrade of the agents changes no running probe.
+    #[must_use]
+    pub fn is_visitor(&self, is_new_release: bool) -> bool {
+        let Self::Http { visitor, lenient, headers, .. } = self else { return false };
+        *visitor || (is_new_release && *lenient && headers.is_empty())
+    }
+
+    /// Adds the headers with which a site's balancer passes on a request for `domain`. The probe's
+    /// own headers take precedence.
+    #[must_use]
+    pub fn for_domain(mut self, domain: &str) -> Self {
+        let Self::Http { headers, .. } = &mut self else { return self };
+        for (name, value) in [("Host", domain), ("X-Forwarded-Proto", "https")] {
+            if !headers.keys().any(|own| own.eq_ignore_ascii_case(name)) {
+                headers.insert(name.to_owned(), value.to_owned());
+            }
+        }
+        self
     }
 }
 
@@ -101,6 +126,10 @@ pub enum ProbeFailure {
     /// A lenient probe got a status of 500 or more. That fails only a new release.
     #[error("{0}")]
     ServerError(String),
+    /// A lenient probe got this status, from 300 to 499. That passes, but the request may not have
+    /// reached the application's code. A redirect within the site has its new path.
+    #[error("answered {0}")]
+    TurnedAway(u16, Option<String>),
     /// The service did not answer within the probe's timeout. It may only be busy.
     #[error("{0}")]
     TimedOut(String),

@@ -20,15 +20,17 @@ use crate::{
     change::Change,
     check::readiness,
     failures::with_note,
+    import::store::SITES_FILE,
     incomplete, join,
     local::{CERTIFICATE_DAYS, RecordedHost},
     options::Setup,
     plan::{Edit, summary},
     record::{
-        Origin,
+        FleetRecord, Origin,
         files::{TLS_DIR, install_system_files},
     },
     session::cluster,
+    ssh::Fault,
     unchanged,
 };
 
@@ -117,6 +119,10 @@ impl Change {
             features.extend(sites::apply(session, front)?);
         }
 
+        for edit in plan.fleet_hosts() {
+            announce_sites(session, edit, &plan.record)?;
+        }
+
         // Record the new services first: once the hosts have their files, a resumed run could not
         // tell that they are new.
         session.local.record.pending_policies.extend(plan.fast.iter().cloned());
@@ -170,7 +176,8 @@ impl Change {
             lines.extend(sites::verify(session, front).await?);
         }
         let existing = self.plan.fronts.iter().flat_map(|it| &it.sites).filter(|it| !it.is_new);
-        if existing.flat_map(|site| &site.backends).any(|backend| !backend.optional.is_empty()) {
+        let mut backends = existing.flat_map(|site| &site.backends);
+        if backends.any(|backend| !backend.is_new && !backend.optional.is_empty()) {
             session.progress("waiting until the hosts count only Caddy's new checks");
             sleep(OLD_CHECKS_EXPIRY).await;
         }
@@ -196,6 +203,25 @@ fn install_prerequisites(session: &Session, plan: &Edit) -> Result<(), Failure> 
         let ca = session.local.authority()?;
         let place = (TLS_DIR, plan.settings.agent.advertise.ip());
         replace_key(session, host, place, CERTIFICATE_DAYS, Some(trust(ca.certificate())))?;
+    }
+    Ok(())
+}
+
+/// Gives a host the sites ahead of the record, which is saved last. By then the host may have
+/// started a service, and its probe needs the domain.
+fn announce_sites(session: &Session, edit: &Edit, record: &FleetRecord) -> Result<(), Failure> {
+    let sites = record.sites_json();
+    let known = edit.host.facts.record.as_ref().map(FleetRecord::sites_json);
+    if !edit.is_change() && known.as_ref() == Some(&sites) {
+        return Ok(());
+    }
+    let state = edit.after.state_dir();
+    let file = Request::private(format!("{state}/{SITES_FILE}"), &sites);
+    match session.run(&edit.host.ssh, "save the sites", &[Request::MakeFolder(state, 0o711), file])
+    {
+        // A full disk must not block the commands that free it.
+        Err(error) if error.fault == Fault::Write => session.warn(&Failure::from(error).text),
+        result => drop(result?),
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ pub mod secrets;
 
 use std::{
     cmp::Reverse,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Read as _},
     path::{Component, Path, PathBuf},
@@ -26,7 +26,7 @@ use crate::{
 };
 
 const VERSION: u64 = 1;
-const INDEX_FILE: &str = "backup.json";
+pub(crate) const INDEX_FILE: &str = "backup.json";
 pub const STATE_FILE: &str = "fleet.backup";
 pub const RECORD_FILE: &str = "record.json";
 pub const SECRETS_FILE: &str = "secrets.json";
@@ -70,8 +70,7 @@ impl Checksum {
             count(&buffer[..length]);
             bytes += length as u64;
         }
-        let digits: Vec<_> = digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(Self { bytes, sha256: digits.concat() })
+        Ok(Self { bytes, sha256: ports::format::hex(&digest.finalize()) })
     }
 }
 
@@ -88,6 +87,11 @@ pub fn state_of(file: &[u8]) -> Result<Fleet, Failure> {
             "use a command line as new as the agents",
         )
     })
+}
+
+/// The files on the hosts that the services and agents of [`Settings::record`] need.
+pub fn needed_paths(record: &str) -> BTreeSet<String> {
+    FleetRecord::decode(record).ok().flatten().unwrap_or_default().needed_paths()
 }
 
 /// The parts of a backup that come over SSH.

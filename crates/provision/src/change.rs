@@ -141,7 +141,11 @@ impl Planner {
     ) -> Result<Self, Failure> {
         let local = &session.local;
         Ok(Self {
-            fleet: if args.rebuild { local.certified_name()? } else { local.fleet.clone() },
+            fleet: match &args.restored {
+                Some(restored) => restored.fleet.clone(),
+                None if args.rebuild => local.certified_name()?,
+                None => local.fleet.clone(),
+            },
             args,
             local: local.record.clone(),
             own_name: local.own_name(),

@@ -5,6 +5,7 @@ pub(crate) mod departure;
 pub(crate) mod firewalls;
 pub(crate) mod ports;
 pub(crate) mod readiness;
+pub(crate) mod serving;
 pub(crate) mod survey;
 
 use api::Failure;
@@ -29,7 +30,9 @@ pub(crate) async fn run(session: &Session, planner: &mut Planner) -> Result<Plan
         planner.file.as_ref().map(|it| comparison::compare(session, it, planner.stored(), &draft));
     let comparison = comparison.transpose()?;
 
-    survey::check_jump_host(session, &draft.hosts).await?;
+    if !planner.args.rebuild {
+        survey::check_jump_host(session, &draft.hosts).await?;
+    }
     let host_warnings = draft.hosts.iter().map(|it| (&it.host, &it.setup.warnings));
     for (host, warnings) in
         host_warnings.chain(draft.fronts.iter().map(|it| (&it.host, &it.warnings)))

@@ -5,7 +5,7 @@
 //! host without an older copy keeps all its files.
 
 pub(crate) mod conflict;
-mod report;
+pub(crate) mod report;
 pub(crate) mod store;
 
 use model::{HostId, ServiceName, text::fix_line_ends};
@@ -14,7 +14,7 @@ use crate::{
     inspect::{caddy::DEFAULT_PAGE, facts::Host},
     record::{
         FleetRecord, HostRecord, Ports, SiteRecord,
-        files::{ConfigFiles, NO_JOBS_FILE, service_file},
+        files::{ConfigFiles, HOST_FILE, NO_JOBS_FILE, service_file},
         is_withheld,
         site::Site,
     },
@@ -53,7 +53,13 @@ impl FleetRecord {
         if changes.any(|(key, serial)| self.changed_at.get(key) < Some(serial)) {
             return host.facts.files.clone();
         }
-        merge_files(&base.derive(&name), &self.derive(&name), &host.facts.files)
+        let found = &host.facts.files;
+        let mut merged = merge_files(&base.derive(&name), &self.derive(&name), found);
+        // A snapshot may run at its old address, and only `--address` moves a host.
+        if merged.address() != found.address() {
+            merged.0.extend(found.only(HOST_FILE).0);
+        }
+        merged
     }
 
     pub(crate) fn merged_site(&self, host: &Host, service: &ServiceName) -> Option<SiteRecord> {

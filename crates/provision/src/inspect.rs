@@ -4,6 +4,7 @@ pub(crate) mod caddy;
 pub(crate) mod facts;
 pub(crate) mod firewall;
 pub(crate) mod network;
+pub(crate) mod stored_address;
 
 use std::collections::BTreeMap;
 

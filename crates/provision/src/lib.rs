@@ -30,7 +30,7 @@ mod tests;
 pub use self::{
     apply::{certificates, programs, reload},
     change::{Change, Scope},
-    check::departure::check_departure,
+    check::{departure::check_departure, serving::Outages},
     commands::{export::export, recover, replace_ca, setup},
     edit::fleet_file::FleetFile,
     failures::{RECOVER_HINT, collect_all, incomplete, lost_host_hint, unchanged, with_hint},

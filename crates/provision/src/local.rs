@@ -3,6 +3,7 @@
 pub mod saved_fleets;
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     env,
     error::Error,
     fs::{self, DirBuilder, File, TryLockError},
@@ -53,6 +54,9 @@ pub struct Record {
     /// A run of `recover` has not passed its final checks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_recovering: bool,
+    /// The hosts that `setup --address` has begun to move, until it has updated the whole fleet.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub moving: BTreeSet<HostId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
 }
@@ -81,12 +85,17 @@ impl Record {
             pending_ca: None,
             rebuild: None,
             is_recovering: false,
+            moving: BTreeSet::new(),
             restore: None,
         }
     }
 
     pub fn host(&self, name: &HostId) -> Option<&RecordedHost> {
         self.hosts.iter().find(|host| host.name == *name)
+    }
+
+    pub(crate) fn logins(&self) -> BTreeMap<HostId, Destination> {
+        self.hosts.iter().map(|host| (host.name.clone(), host.ssh.clone())).collect()
     }
 
     /// A rebuilt host is the oldest. Any other host belongs to a fleet that has gone on without the
@@ -99,6 +108,8 @@ impl Record {
 
 impl Restore {
     pub const DRAIN_REASON: &str = "recover --from has not finished, so repeat that command";
+    /// Begins the reason for which a service stays stopped after a clash of ports.
+    pub const CLASH_PREFIX: &str = "in the recovery, ";
 }
 
 /// An unfinished `setup --rebuild`.

@@ -1,11 +1,15 @@
 //! The options of `setup`, and of the other commands that use SSH.
 
-use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf, str::FromStr, time::Duration};
+use std::{
+    collections::BTreeMap, fmt, net::IpAddr, path::PathBuf, str::FromStr, sync::Arc, time::Duration,
+};
 
 use clap::{Args, ValueEnum};
 use ipnet::IpNet;
-use model::{HostId, ServiceName};
+use model::{HostId, ServiceName, definition::Definition};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+
+use crate::commands::setup::rebuild::Restored;
 
 use crate::record::site::{Hold, Site};
 
@@ -63,7 +67,9 @@ pub struct Setup {
     /// with --port: a TCP check, which overrides it too; but none with --domain.
     #[arg(long, value_name = "PATH", requires = "port", requires = "service")]
     pub probe: Option<String>,
-    /// Account that runs the service; it is created if missing. Default: the service's name.
+    /// Account that runs the service; it is created if missing. Default: that of a service with
+    /// the same persistent folder, or else the service's name. An existing service can only get
+    /// another service's account.
     #[arg(long, value_name = "ACCOUNT", requires = "service")]
     pub user: Option<String>,
     /// Give the services of --service the pace that new ones get: fast checks and blue-green
@@ -71,7 +77,8 @@ pub struct Setup {
     #[arg(long, requires = "service", conflicts_with = "no_domain")]
     pub fast: bool,
     /// IP addresses at which the hosts reach each other, one for each HOST, in order. Default:
-    /// that of the interface at which SSH arrives, IPv4 if possible.
+    /// that of the interface at which SSH arrives, IPv4 if possible. A host that is set up with
+    /// another address moves to this one.
     #[arg(long = "address", value_name = "IP", value_delimiter = ',')]
     pub addresses: Vec<IpAddr>,
     /// Port for new agents to listen on.
@@ -107,9 +114,15 @@ pub struct Setup {
     /// The services of the project in the current folder, with their ports.
     #[arg(skip)]
     pub project: BTreeMap<ServiceName, Option<u16>>,
-    /// With `rebuild`: the host gets all services, settings and sites of the spare record.
+    /// That project's manifest. Empty if there is none.
     #[arg(skip)]
-    pub restores_record: bool,
+    pub manifest: Definition,
+    /// `setup` has filled in `service` or `hosts`, so the user has not chosen what runs where.
+    #[arg(skip)]
+    pub is_placement_implied: bool,
+    /// With `rebuild`: the host gets all services, settings and sites of this fleet.
+    #[arg(skip)]
+    pub restored: Option<Arc<Restored>>,
     /// The host for the sites that have lost all their front hosts.
     #[arg(skip)]
     pub spare_front: Option<HostId>,
@@ -120,6 +133,21 @@ pub struct Setup {
     pub ssh: SshArgs,
     #[command(flatten)]
     pub https: Https,
+}
+
+impl Setup {
+    pub(crate) fn restores_folder(&self) -> bool {
+        self.restored.as_ref().is_some_and(|restored| restored.is_from_folder)
+    }
+
+    /// Without `--service`, selects all services of the project.
+    pub(crate) fn imply_services(&mut self) {
+        if self.service.is_empty() {
+            self.service.extend(self.manifest.services.iter().map(|service| service.name.clone()));
+            self.service.sort();
+            self.is_placement_implied = true;
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default, Args)]

@@ -4,7 +4,9 @@
 //! therefore cannot form a second cluster: it would need every existing host, and those direct it
 //! to the existing cluster.
 
+mod accounts;
 mod addresses;
+mod applications;
 mod checks;
 mod data;
 pub(crate) mod edit;
@@ -12,6 +14,7 @@ mod fronts;
 pub(crate) mod https;
 mod openings;
 pub(crate) mod pace;
+mod placement;
 mod ports;
 mod services;
 mod sites;
@@ -27,9 +30,9 @@ use std::{
 use api::{Failure, v1::StatusResponse};
 use model::{HostId, ServiceName};
 
-pub(crate) use self::addresses::Route;
+pub(crate) use self::addresses::{Route, check_inventory};
 pub use self::edit::Edit;
-use self::{edit::HostSetup, https::Front};
+use self::{edit::HostSetup, https::Front, placement::Placement};
 use crate::{
     apply::programs::{self, Programs},
     collect_all,
@@ -67,6 +70,8 @@ pub(crate) struct Plan {
     pub(crate) warnings_to_confirm: Vec<String>,
     /// The summary's lines about new hosts that stand by.
     pub(crate) standby_notes: Vec<String>,
+    /// The summary's lines about the accounts and hosts that `setup` has chosen for services.
+    pub(crate) service_notes: Vec<String>,
 }
 
 impl Plan {
@@ -163,14 +168,17 @@ impl Planner {
                 inventory.push(member.clone());
             }
         }
-        addresses::check_inventory(&inventory)?;
+        check_inventory(&inventory)?;
 
+        let placement = self.placement()?;
         let hosts = self.hosts.iter().zip(&inventory);
-        let edited =
-            collect_all(hosts.map(|(host, (_, address))| self.draft(host, *address, &inventory)))?;
+        let edited = collect_all(
+            hosts.map(|(host, (_, address))| self.draft(host, *address, &inventory, &placement)),
+        )?;
         let (mut drafts, files): (Vec<_>, Vec<_>) = edited.into_iter().unzip();
         let mut record = self.stored().clone();
         record.set_hosts(self.hosts.iter().zip(files).map(|(host, files)| host.with_files(files)));
+        self.record_applications(&mut record);
         if let Some(jobs) = self.file.as_ref().and_then(|file| file.jobs) {
             record.disables_jobs = !jobs;
         }
@@ -198,13 +206,18 @@ impl Planner {
             .iter()
             .filter_map(|it| self.unused_network(&it.host, it.settings.agent.advertise));
         let warnings_to_confirm = networks
-            .chain(self.inherited_services_warning(&hosts))
+            .chain(self.inherited_services_warning(&hosts, &placement))
+            .chain(self.foreign_partner_warnings(&hosts))
             .chain(self.empty_folder_warnings(&hosts))
             .chain(self.sites.iter().flat_map(|it| it.warnings.clone()))
             .chain(self.site_losses(&fronts))
             .chain(edit::interruptions(&hosts))
             .collect();
+        let accounts: BTreeSet<_> =
+            hosts.iter().flat_map(|edit| edit.setup.notes.clone()).collect();
+        let schedulers = self.describe_schedulers(&record, &mut hosts);
         Ok(Plan {
+            service_notes: accounts.into_iter().chain(placement.notes).chain(schedulers).collect(),
             record,
             covers_fleet: true,
             fronts,
@@ -263,6 +276,7 @@ impl Planner {
         host: &'h Host,
         address: SocketAddr,
         inventory: &Inventory,
+        placement: &Placement,
     ) -> Result<(Draft<'h>, ConfigFiles), Failure> {
         let mut files = if host.is_new() {
             host.facts.files.clone()
@@ -272,7 +286,8 @@ impl Planner {
         files.0.retain(|name, _| !files::is_derived(name));
         let mut setup = HostSetup::default();
         if host.is_new() {
-            setup.copied_from = self.add_first_files(host, &mut files, &mut setup.warnings);
+            setup.copied_from =
+                self.add_first_files(host, placement, &mut files, &mut setup.warnings);
             let wildcard = self.wildcard(host, address);
             files.0.insert(HOST_FILE.to_owned(), files::host(&host.name(), address, wildcard));
             if wildcard.is_some() && host.requested_address.is_some() {
@@ -283,12 +298,14 @@ impl Planner {
                 ));
             }
         }
-        if host.is_new() || self.file.is_some() || self.args.hosts.contains(&host.ssh) {
+        if self.gets_services(host) {
             self.add_services(host, &mut files, &mut setup.warnings)?;
+            placement.restrict(host, &self.stored().services_of(&host.name()), &mut files);
         }
         if let Some(file) = &self.file {
             setup.warnings.extend(file.configure(&host.name(), &mut files, self.stored())?);
         }
+        self.assign_accounts(host, &mut files, &mut setup)?;
         self.args.unset.iter().for_each(|key| settings::unset(&mut files, key));
         if let Some((name, _)) = files.0.iter().find(|(_, text)| is_withheld(text)) {
             let next = "list it in the service's `files`, for `deployinator setup --file FILE`";
@@ -338,6 +355,7 @@ impl Planner {
     fn add_first_files(
         &self,
         host: &Host,
+        placement: &Placement,
         files: &mut ConfigFiles,
         warnings: &mut Vec<String>,
     ) -> Option<HostId> {
@@ -365,7 +383,8 @@ impl Planner {
         // With `--only`, hosts are meant to differ in their services.
         let compared = |name| {
             let all = stored.files_of(name).shared();
-            if self.args.only { all.with_only(&[]) } else { all }
+            let services = if self.args.only { Vec::new() } else { placement.common(&all) };
+            all.with_only(&services)
         };
         if let Some(other) = names().find(|other| compared(*other) != compared(oldest)) {
             warnings.push(format!(
@@ -376,9 +395,9 @@ impl Planner {
     }
 
     /// Says which services the new hosts get, if the existing ones run different sets.
-    fn inherited_services_warning(&self, plans: &[Edit]) -> Option<String> {
+    fn inherited_services_warning(&self, plans: &[Edit], placement: &Placement) -> Option<String> {
         let (new, existing): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.host.is_new());
-        let services = |plan: &Edit| plan.host.facts.files.services();
+        let services = |plan: &Edit| placement.common(&plan.host.facts.files);
         let oldest = existing.first().filter(|_| !self.args.only && self.file.is_none())?;
         let other = existing.iter().find(|plan| services(plan) != services(oldest))?;
         let copied = join(new.first()?.settings.services.keys());

@@ -6,6 +6,7 @@
 //!
 //! Settings are kept as whole files, because their names decide which value wins.
 
+pub(crate) mod clashes;
 mod derive;
 pub mod files;
 pub(crate) mod site;
@@ -13,7 +14,7 @@ pub(crate) mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{HostId, ServiceName};
+use model::{ApplicationName, HostId, ServiceName};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::derive::Ports;
@@ -72,6 +73,12 @@ pub struct ServiceRecord {
     /// The policy as it was last seen. The log owns it; this copy reveals changes, and serves a
     /// rebuild.
     pub(crate) policy: Option<String>,
+    /// The application that the service was set up for. Its release overrules this. 0.7.0 drops it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) application: Option<ApplicationName>,
+    /// The service was set up as a scheduler. Its release overrules this. 0.7.0 drops it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_scheduler: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,6 +98,23 @@ impl SiteRecord {
         self.directives.as_ref().filter(|_| self.options.features.has_directives)
     }
 
+    /// The files of the site's own certificate, from a directive `tls CERTIFICATE KEY`.
+    pub(crate) fn certificate_files(&self) -> Vec<String> {
+        let lines = self.active_directives().into_iter().flat_map(|text| text.lines());
+        lines.filter_map(certificate_files).flatten().map(str::to_owned).collect()
+    }
+
+    /// Leaves the certificate to Caddy. A block of the directive stays, because it may limit access.
+    pub(crate) fn drop_certificate_files(&mut self) {
+        let Some(text) = &mut self.directives else { return };
+        let edit = |line: &str| match certificate_files(line) {
+            None => format!("{line}\n"),
+            Some(_) if line.split_whitespace().nth(3) == Some("{") => format!("# {line}\ntls {{\n"),
+            Some(_) => format!("# {line}\n"),
+        };
+        *text = text.lines().map(edit).collect();
+    }
+
     pub(crate) fn new(options: Site) -> Self {
         Self {
             options,
@@ -100,6 +124,16 @@ impl SiteRecord {
             directives: None,
             lagging: BTreeMap::new(),
         }
+    }
+}
+
+fn certificate_files(directive: &str) -> Option<[&str; 2]> {
+    let words: Vec<_> = directive.split_whitespace().map(|word| word.trim_matches('"')).collect();
+    match words[..] {
+        ["tls", certificate, key, ..] if certificate.starts_with('/') && key.starts_with('/') => {
+            Some([certificate, key])
+        }
+        _ => None,
     }
 }
 
@@ -159,14 +193,27 @@ impl FleetRecord {
         files
     }
 
+    /// The files that the settings and sites name, and that neither the record nor a backup has.
+    pub(crate) fn needed_paths(&self) -> BTreeSet<String> {
+        let of_hosts = self.expanded_hosts().into_iter().map(|host| host.files);
+        let of_services = self.services.values().map(|service| service.files.clone());
+        let sites = self.services.keys().filter_map(|name| self.site(name));
+        let of_settings = of_hosts.chain(of_services).flat_map(|files| files.needed_paths());
+        of_settings.chain(sites.flat_map(SiteRecord::certificate_files)).collect()
+    }
+
     /// The files that a further host of the service needs: its own, and its part of those that it
     /// shares with other services.
     pub(crate) fn service_files(&self, name: &ServiceName) -> ConfigFiles {
         let Some(service) = self.services.get(name) else { return ConfigFiles::default() };
-        let oldest = self.hosts.iter().find(|host| service.hosts.contains(&host.name));
+        let oldest = self.oldest_host(name);
         let mut files = oldest.map(|it| it.files.shared().part_of(name)).unwrap_or_default();
         files.0.extend(service.files.0.clone());
         files
+    }
+
+    fn oldest_host(&self, service: &ServiceName) -> Option<&HostRecord> {
+        self.hosts.iter().find(|host| self.services[service].hosts.contains(&host.name))
     }
 
     /// Adds or replaces hosts. Each has all of its files, which also decide its services.
@@ -194,7 +241,8 @@ impl FleetRecord {
         self.group_files(hosts);
     }
 
-    /// Drops hosts that have left the fleet. Their services and sites keep their settings.
+    /// Drops hosts that have left the fleet. Their services and sites keep their settings. A service
+    /// that loses its last host also keeps its part of that host's own files.
     pub(crate) fn retain_hosts(&mut self, is_kept: impl Fn(&HostId) -> bool) {
         let before = self.clone();
         for (name, service) in &mut self.services {
@@ -202,6 +250,9 @@ impl FleetRecord {
             service.site.iter_mut().for_each(|site| site.fronts.retain(&is_kept));
             if service.hosts.is_empty() {
                 service.files = before.service_files(name);
+                if let Some(last) = before.oldest_host(name) {
+                    service.files.0.extend(last.files.filter(files::is_generated).part_of(name).0);
+                }
             }
         }
 

@@ -153,13 +153,10 @@ impl Session {
         self.frontend.progress(text);
     }
 
+    /// Each warning appears once, although a command may test its plan several times.
     pub(crate) fn warn(&self, text: &str) {
-        self.frontend.warn(text);
-    }
-
-    pub(crate) fn warn_once(&self, text: &str) {
         if self.warnings.borrow_mut().insert(text.to_owned()) {
-            self.warn(text);
+            self.frontend.warn(text);
         }
     }
 
@@ -216,7 +213,7 @@ impl Session {
             Failure::rejected(format!("{ssh}: {cause}"), "replace or delete that file")
         })?;
         if facts.record.is_none() && report.get("record").is_some_and(|text| !text.is_empty()) {
-            self.warn_once(&format!(
+            self.warn(&format!(
                 "{ssh}: its record.json is damaged, and is ignored. Saving the fleet's record replaces it"
             ));
         }
@@ -237,7 +234,12 @@ impl Session {
 
     /// Inspects a host of earlier runs. An error says how to go on if it is gone.
     pub fn inspect_known(&self, host: &RecordedHost) -> Result<Host, Failure> {
-        self.inspect(&host.ssh, None).map_err(|it| with_hint(it, &lost_host_hint(&host.name)))
+        let mut hint = lost_host_hint(&host.name);
+        // A login by name follows the host to its new address.
+        if host.ssh.name.as_str().replace('-', ":").parse::<std::net::IpAddr>().is_ok() {
+            hint += "; if it has a new address: `deployinator setup USER@IP --address IP`";
+        }
+        self.inspect(&host.ssh, None).map_err(|failure| with_hint(failure, &hint))
     }
 
     /// Fails if the cluster has a host that `setup.json` does not list, because a command would

@@ -1,6 +1,9 @@
 //! Plays each command with each host off, restored from a snapshot, or cut at each request.
 
+mod addresses;
 pub(crate) mod machine;
+mod rebuilds;
+mod sites_file;
 mod world;
 
 use std::{collections::BTreeMap, fs, rc::Rc};
@@ -115,6 +118,10 @@ async fn play(command: &str, needed: &[usize]) {
     let (world, earlier) = fleet().await;
     let start = world.snapshot();
     let unchanged = world.state();
+    if command.starts_with("setup") {
+        world.command(&format!("{command} --dry-run")).await.unwrap();
+        assert_eq!(*world.machines.borrow(), start.machines);
+    }
     world.command(command).await.unwrap();
     let expected = world.state();
     assert_ne!(expected, unchanged);
@@ -125,6 +132,10 @@ async fn play(command: &str, needed: &[usize]) {
         let case = format!("{command}, with host {host} off");
         world.restore(&start);
         world.machines.borrow_mut()[host].is_off = true;
+        if command.starts_with("setup") {
+            let dry_run = world.command(&format!("{command} --dry-run")).await;
+            assert_eq!(dry_run.is_err(), needed.contains(&host), "{case}: {dry_run:?}");
+        }
         let result = world.command(command).await;
         assert_eq!(result.is_err(), needed.contains(&host), "{case}: {result:?}");
         world.assert_state(if result.is_ok() { &expected } else { &unchanged }, &case);

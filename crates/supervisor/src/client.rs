@@ -18,7 +18,7 @@ use ports::{
 };
 use tokio::{sync::Mutex, time::timeout};
 
-use crate::protocol::{Reply, Request};
+use crate::protocol::{KeeperReply, KeeperRequest};
 
 mod call;
 pub(crate) mod replace;
@@ -73,8 +73,11 @@ impl KeeperClient {
     /// Stops the service and its migration regardless of their fences, and then the keeper. Meant
     /// for teardown; a later request starts a new, idle keeper.
     pub async fn shut_down(&self, grace: Duration) -> Result<(), SupervisorError> {
-        match self.send("shut down", &Request::Quit { grace }, grace + REQUEST_TIMEOUT).await? {
-            Reply::Leaving => Ok(()),
+        match self
+            .send("shut down", &KeeperRequest::Quit { grace }, grace + REQUEST_TIMEOUT)
+            .await?
+        {
+            KeeperReply::Leaving => Ok(()),
             reply => Err(self.reply_error("shut down", reply)),
         }
     }
@@ -82,8 +85,8 @@ impl KeeperClient {
     /// Asks an idle keeper to exit. Fails with [`SupervisorError::Occupied`] while a process is
     /// running, because the next keeper could not get the exit code of an adopted process.
     pub async fn retire(&self) -> Result<(), SupervisorError> {
-        match self.send("retire", &Request::Retire, REQUEST_TIMEOUT).await? {
-            Reply::Leaving => Ok(()),
+        match self.send("retire", &KeeperRequest::Retire, REQUEST_TIMEOUT).await? {
+            KeeperReply::Leaving => Ok(()),
             reply => Err(self.reply_error("retire", reply)),
         }
     }
@@ -91,11 +94,11 @@ impl KeeperClient {
     async fn send_and_observe(
         &self,
         attempted: &str,
-        request: &Request,
+        request: &KeeperRequest,
         limit: Duration,
     ) -> Result<Observation, SupervisorError> {
         match self.send(attempted, request, limit).await? {
-            Reply::Observed(observation) => Ok(*observation),
+            KeeperReply::Observed(observation) => Ok(*observation),
             reply => Err(self.reply_error(attempted, reply)),
         }
     }
@@ -105,11 +108,11 @@ impl KeeperClient {
     fn start_result(
         &self,
         attempted: &str,
-        reply: Reply,
+        reply: KeeperReply,
         kind: FaultKind,
     ) -> Result<Observation, SupervisorError> {
         match reply {
-            Reply::Observed(observation) => Ok(*observation),
+            KeeperReply::Observed(observation) => Ok(*observation),
             reply if reply.is_unknown() => {
                 let problem = format!(
                     "the supervisor is from an earlier build and does not support this configuration; it is replaced at the next start of the service: deployinator restart {}",
@@ -129,9 +132,9 @@ impl KeeperClient {
     async fn send(
         &self,
         attempted: &str,
-        request: &Request,
+        request: &KeeperRequest,
         limit: Duration,
-    ) -> Result<Reply, SupervisorError> {
+    ) -> Result<KeeperReply, SupervisorError> {
         let deadline = Instant::now() + limit;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -154,7 +157,7 @@ impl KeeperClient {
 
     /// Makes one attempt. A failure to spawn is not retried, because spawning has its own timeout
     /// and error message.
-    async fn send_once(&self, request: &Request) -> Result<Reply, CallError> {
+    async fn send_once(&self, request: &KeeperRequest) -> Result<KeeperReply, CallError> {
         let stream = match call::connect(&self.options.dir).await {
             Ok(stream) => stream,
             Err(_) => self.spawn().await.map_err(CallError::Permanent)?,
@@ -172,20 +175,22 @@ impl KeeperClient {
         .into()
     }
 
-    fn reply_error(&self, attempted: &str, reply: Reply) -> SupervisorError {
+    fn reply_error(&self, attempted: &str, reply: KeeperReply) -> SupervisorError {
         match reply {
-            Reply::Stale { offered, newest } => SupervisorError::Stale { offered, newest },
-            Reply::Occupied { release, fence } => SupervisorError::Occupied { release, fence },
-            Reply::Exec { program, os_error, problem } => {
+            KeeperReply::Stale { offered, newest } => SupervisorError::Stale { offered, newest },
+            KeeperReply::Occupied { release, fence } => {
+                SupervisorError::Occupied { release, fence }
+            }
+            KeeperReply::Exec { program, os_error, problem } => {
                 let source = os_error
                     .map_or_else(|| io::Error::other(problem), io::Error::from_raw_os_error);
                 SupervisorError::Exec { program, source }
             }
-            Reply::Fault { permanent, attempted, problem } => {
+            KeeperReply::Fault { permanent, attempted, problem } => {
                 let kind = if permanent { FaultKind::Permanent } else { FaultKind::Transient };
                 self.fault(kind, &attempted, io::Error::other(problem))
             }
-            Reply::Observed(_) | Reply::Tail(_) | Reply::Leaving => self.fault(
+            KeeperReply::Observed(_) | KeeperReply::Tail(_) | KeeperReply::Leaving => self.fault(
                 FaultKind::Permanent,
                 attempted,
                 io::Error::other("the reply belongs to a different request"),
@@ -197,11 +202,11 @@ impl KeeperClient {
 #[ports::async_trait]
 impl Supervisor for KeeperClient {
     async fn observe(&self) -> Result<Observation, SupervisorError> {
-        self.send_and_observe("observe", &Request::Observe, REQUEST_TIMEOUT).await
+        self.send_and_observe("observe", &KeeperRequest::Observe, REQUEST_TIMEOUT).await
     }
 
     async fn changed(&self, seen: u64) -> Result<Observation, SupervisorError> {
-        let request = Request::Changed { seen, wait: LONG_POLL_TIMEOUT };
+        let request = KeeperRequest::Changed { seen, wait: LONG_POLL_TIMEOUT };
         loop {
             let observation = self
                 .send_and_observe(
@@ -218,7 +223,7 @@ impl Supervisor for KeeperClient {
 
     async fn start(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         self.replace_keeper().await;
-        let reply = self.send_start("start", &Request::start(launch)).await?;
+        let reply = self.send_start("start", &KeeperRequest::start(launch)).await?;
         // Transient: only a running migration can block the keeper's replacement, and it will
         // finish.
         self.start_result("start", reply, FaultKind::Transient)
@@ -231,35 +236,44 @@ impl Supervisor for KeeperClient {
     ) -> Result<Observation, SupervisorError> {
         self.send_and_observe(
             "keep running",
-            &Request::KeepRunning { fence, auto_restart },
+            &KeeperRequest::KeepRunning { fence, auto_restart },
             REQUEST_TIMEOUT,
         )
         .await
     }
 
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
-        self.send_and_observe("stop", &Request::Stop { fence, grace }, grace + REQUEST_TIMEOUT)
-            .await
+        self.send_and_observe(
+            "stop",
+            &KeeperRequest::Stop { fence, grace },
+            grace + REQUEST_TIMEOUT,
+        )
+        .await
     }
 
     async fn close_socket(&self) {
-        if let Err(error) =
-            self.send_and_observe("close the socket", &Request::CloseSocket, REQUEST_TIMEOUT).await
+        if let Err(error) = self
+            .send_and_observe("close the socket", &KeeperRequest::CloseSocket, REQUEST_TIMEOUT)
+            .await
         {
             tracing::debug!(error = %ports::fault::Chain(&error), "the activation socket stays open for now");
         }
     }
 
     async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        self.send_and_observe("start", &Request::Rescue(Box::new(launch.clone())), REQUEST_TIMEOUT)
-            .await
+        self.send_and_observe(
+            "start",
+            &KeeperRequest::Rescue(Box::new(launch.clone())),
+            REQUEST_TIMEOUT,
+        )
+        .await
     }
 
     async fn migrate(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         if !launch.options.is_plain() {
             self.replace_keeper().await;
         }
-        let reply = self.send_start("migrate", &Request::migrate(launch)).await?;
+        let reply = self.send_start("migrate", &KeeperRequest::migrate(launch)).await?;
         // Permanent: the running service blocks the keeper's replacement until it is stopped.
         self.start_result("migrate", reply, FaultKind::Permanent)
     }
@@ -271,7 +285,7 @@ impl Supervisor for KeeperClient {
     ) -> Result<Observation, SupervisorError> {
         self.send_and_observe(
             "stop the migration",
-            &Request::StopMigration { fence, grace },
+            &KeeperRequest::StopMigration { fence, grace },
             grace + REQUEST_TIMEOUT,
         )
         .await
@@ -284,10 +298,10 @@ impl Supervisor for KeeperClient {
         limit: usize,
     ) -> Result<String, SupervisorError> {
         match self
-            .send("read the log", &Request::Tail { fence, migration, limit }, REQUEST_TIMEOUT)
+            .send("read the log", &KeeperRequest::Tail { fence, migration, limit }, REQUEST_TIMEOUT)
             .await?
         {
-            Reply::Tail(text) => Ok(text),
+            KeeperReply::Tail(text) => Ok(text),
             reply => Err(self.reply_error("read the log", reply)),
         }
     }

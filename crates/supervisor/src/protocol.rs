@@ -1,9 +1,9 @@
 //! The keeper's protocol: newline-delimited JSON over a Unix socket, with one request per
 //! connection.
 //!
-//! The client sends [`Hello`] and a [`Request`]; the keeper responds with [`Welcome`] and a
-//! [`Reply`]. Keepers outlive agent upgrades, so a keeper rejects an unsupported version before it
-//! reads the request.
+//! The client sends [`Hello`] and a [`KeeperRequest`]; the keeper responds with [`Welcome`] and a
+//! [`KeeperReply`]. Keepers outlive agent upgrades, so a keeper rejects an unsupported version
+//! before it reads the request.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -47,7 +47,7 @@ pub(crate) enum Welcome {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Request {
+pub(crate) enum KeeperRequest {
     Observe,
     /// Returns when the change counter exceeds `seen`, or after `wait`.
     Changed {
@@ -97,7 +97,7 @@ pub(crate) enum Request {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Reply {
+pub(crate) enum KeeperReply {
     Observed(Box<Observation>),
     Tail(String),
     /// The keeper is exiting.
@@ -126,7 +126,7 @@ pub(crate) enum Reply {
 /// compare it with the replies of older keepers, so the text must not change.
 pub(crate) const PARSE_REQUEST: &str = "understand the request";
 
-impl Request {
+impl KeeperRequest {
     /// The request that starts `bin/serve`, chosen so that an older keeper cannot silently ignore
     /// exec options.
     pub(crate) fn start(launch: &Launch) -> Self {
@@ -145,7 +145,7 @@ impl Request {
     }
 }
 
-impl Reply {
+impl KeeperReply {
     /// Whether the keeper rejected the request as unknown.
     pub(crate) fn is_unknown(&self) -> bool {
         matches!(self, Self::Fault { permanent: true, attempted, .. } if attempted == PARSE_REQUEST)

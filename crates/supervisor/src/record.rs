@@ -36,7 +36,7 @@ pub(crate) struct Record {
     pub(crate) fence: Option<Fence>,
     /// Newest fence of the migrations.
     pub(crate) migration_fence: Option<Fence>,
-    pub(crate) service: Option<Service>,
+    pub(crate) service: Option<ServiceRecord>,
     /// One per release, oldest first.
     pub(crate) migrations: Vec<Run>,
 }
@@ -64,7 +64,7 @@ pub(crate) enum Stage {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Service {
+pub(crate) struct ServiceRecord {
     pub(crate) run: Run,
     /// Whether to restart the service after an unexpected exit.
     #[serde(rename = "keep")]

@@ -38,7 +38,7 @@ pub(crate) struct Poller {
 
 impl Poller {
     pub(crate) fn new(status: StatusResponse) -> Self {
-        let snapshot = Snapshot { status, status_at_ms: now_ms(), ..Snapshot::default() };
+        let snapshot = Snapshot::new(status, now_ms());
         Self { snapshot: watch::Sender::new(Arc::new(snapshot)), poll_requested: Notify::new() }
     }
 
@@ -59,6 +59,7 @@ impl Poller {
         snapshot.caller = client.who_am_i().await.ok();
         loop {
             poll(client, &mut snapshot).await;
+            snapshot.update_names();
             snapshot.polled_at_ms = now_ms();
             self.snapshot.send_replace(Arc::new(snapshot.clone()));
             sleep(POLL_INTERVAL).await;

@@ -7,7 +7,8 @@ use std::{
 
 use api::{
     ClientError,
-    application::Push,
+    application::{Names, Push},
+    format::shortened,
     v1::{Cursor, Event, Rollout, ServiceStatus, StatusResponse, WhoAmIResponse},
     view::State,
 };
@@ -28,6 +29,8 @@ pub(crate) struct Snapshot {
     /// Oldest first, and without gaps.
     pub(crate) events: VecDeque<Arc<Event>>,
     pub(crate) histories: BTreeMap<String, Arc<History>>,
+    /// The commits of each service's releases.
+    names: BTreeMap<String, Arc<Names>>,
 }
 
 pub(crate) struct History {
@@ -44,22 +47,49 @@ pub(crate) struct HistoryVersion {
 }
 
 impl Snapshot {
+    pub(crate) fn new(status: StatusResponse, status_at_ms: u64) -> Self {
+        let mut snapshot = Self { status, status_at_ms, ..Self::default() };
+        snapshot.update_names();
+        snapshot
+    }
+
+    /// Call this after the status or the histories have changed.
+    pub(crate) fn update_names(&mut self) {
+        let names_of = |service: &ServiceStatus| {
+            let mut names = Names::default();
+            names.add_rollouts(self.rollouts(service).into_iter());
+            names.add_service(service);
+            (service.service.clone(), Arc::new(names))
+        };
+        self.names = self.status.with_system().map(names_of).collect();
+    }
+
+    /// Calls the service's releases in `text` by their commits, as `status` does.
+    pub(crate) fn with_commits(&self, service: &str, text: &str) -> String {
+        self.names.get(service).map_or_else(|| shortened(text), |names| names.apply(text))
+    }
+
     pub(crate) fn is_live(&self) -> bool {
         self.error.is_none() && !self.status.stale
     }
 
+    /// Unlike in the metrics, every named action counts as `NeedsPerson`, not only that of a hold.
     pub(crate) fn state(&self) -> State {
-        match self.status.state() {
-            _ if !self.is_live() => State::Unknown,
-            state if state > State::InProgress && !self.status.problems().is_empty() => {
-                State::NeedsPerson
-            }
-            state => state,
-        }
+        let needs_action = self.status.has_fleet_action()
+            || self.status.with_system().any(|service| !service.actions().is_empty());
+        self.shown_state(self.status.state(), needs_action)
     }
 
     pub(crate) fn state_of(&self, service: &ServiceStatus) -> State {
-        if self.is_live() { self.status.state_of(service) } else { State::Unknown }
+        self.shown_state(self.status.state_of(service), !service.actions().is_empty())
+    }
+
+    fn shown_state(&self, state: State, needs_action: bool) -> State {
+        match state {
+            _ if !self.is_live() => State::Unknown,
+            _ if needs_action => state.min(State::NeedsPerson),
+            _ => state,
+        }
     }
 
     pub(crate) fn events_of(&self, service: &str) -> impl DoubleEndedIterator<Item = &Event> {

@@ -65,7 +65,10 @@ fn commands(page: &str) -> Vec<String> {
 
 async fn with_service(service: v1::ServiceStatus, test: impl AsyncFnOnce(&Fixture)) {
     let services = vec![v1::ServiceStatus { service: "web".into(), ..service }];
-    let status = v1::StatusResponse { services, ..Default::default() };
+    with_status(v1::StatusResponse { services, ..Default::default() }, test).await;
+}
+
+async fn with_status(status: v1::StatusResponse, test: impl AsyncFnOnce(&Fixture)) {
     let script = Script {
         status: Some(Ok(status.clone())),
         events: vec![Vec::new(); 200].into(),
@@ -372,7 +375,8 @@ async fn timeline_reports_pruned_events() {
 
 #[tokio::test]
 async fn a_service_without_a_release_is_not_healthy() {
-    with_fixture(async |fixture| {
+    let hosts = vec![v1::HostStatus::default()];
+    with_service(v1::ServiceStatus { hosts, ..Default::default() }, async |fixture| {
         let page = fixture.wait_for("", "web is not deployed yet").await;
         assert!(page.contains("<title>Not deployed") && !page.contains("Healthy"), "{page}");
         assert!(page.contains("No host is in service"), "{page}");
@@ -498,7 +502,7 @@ async fn overview_shows_failed_and_stalled_jobs() {
             let page = fixture.wait_for("", "Job mail failed").await;
             assert!(page.contains("Job sync cannot start"), "{page}");
             assert!(
-                page.contains("<title>Needs action") && page.contains("problems in web"),
+                page.contains("<title>Problems in web") && !page.contains("eeds action"),
                 "{page}"
             );
 
@@ -507,4 +511,42 @@ async fn overview_shows_failed_and_stalled_jobs() {
         },
     )
     .await;
+}
+
+#[tokio::test]
+async fn needs_action_appears_only_with_an_action() {
+    let hosts =
+        vec![v1::HostStatus { availability: v1::Availability::In.into(), ..Default::default() }];
+    let healthy = v1::ServiceStatus {
+        service: "web".into(),
+        completed: Some(v1::Release { id: "dir-1111".into(), ..Default::default() }),
+        hosts,
+        ..Default::default()
+    };
+    let quarantine = vec![v1::Quarantine { rollout: Some(2), ..Default::default() }];
+    let rolled_back = v1::ServiceStatus { quarantine, ..healthy.clone() };
+    let mixed = v1::ServiceStatus { mixed: true, ..healthy.clone() };
+    for (service, notice, title, action) in [
+        (rolled_back, None, "The last push of web failed", None),
+        (mixed, None, "web needs action", Some("push the release")),
+        (
+            healthy.clone(),
+            Some("has a full disk: free it"),
+            "The fleet needs action",
+            Some("free it"),
+        ),
+        (healthy, Some("has yet to delete mail"), "All services are healthy", None),
+    ] {
+        let notice = notice.map(|text| v1::Notice { hosts: vec!["h1".into()], text: text.into() });
+        let notices = notice.into_iter().collect();
+        let status = v1::StatusResponse { services: vec![service], notices, ..Default::default() };
+        with_status(status, async |fixture| {
+            let page = fixture.wait_for("", &format!("{title}</h1>")).await;
+            let card = page.split_once("Action needed").map(|(_, card)| card);
+            assert_eq!(page.contains("<title>Needs action"), action.is_some(), "{page}");
+            assert_eq!(card.is_some(), action.is_some(), "{page}");
+            assert!(card.unwrap_or_default().contains(action.unwrap_or_default()), "{page}");
+        })
+        .await;
+    }
 }

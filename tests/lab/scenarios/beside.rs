@@ -9,7 +9,7 @@ use demo::{
     releases::{Defect, Recipe},
 };
 use fakeaws::{BalancerKind, GroupOptions};
-use model::host::{Ledger, Retirement, Step, Stored};
+use model::host::{ChangeStep, Ledger, Retirement, Stored};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
@@ -27,18 +27,18 @@ use crate::{
 const POLICY: &str = "soak = \"3s\"\n[deadlines]\nhealthy = \"10s\"\n";
 
 /// The step of the host's change, and the retirement step of the release on the other port.
-type State = (Option<Step>, Option<Retirement>);
+type State = (Option<ChangeStep>, Option<Retirement>);
 
 /// The states in which power is cut. A service's first blue-green update is a trial, which one
 /// setback would halt. The trial is over once the old release drains, so that state comes first.
 const POWER_CUT_STATES: [State; 8] = [
     (None, Some(Retirement::Draining)),
-    (Some(Step::Starting), Some(Retirement::Serving)),
-    (Some(Step::Probing), Some(Retirement::Serving)),
-    (Some(Step::Joining), Some(Retirement::Serving)),
-    (Some(Step::Soaking), Some(Retirement::Serving)),
-    (Some(Step::Soaking), Some(Retirement::Leaving)),
-    (Some(Step::Soaking), Some(Retirement::Draining)),
+    (Some(ChangeStep::Starting), Some(Retirement::Serving)),
+    (Some(ChangeStep::Probing), Some(Retirement::Serving)),
+    (Some(ChangeStep::Joining), Some(Retirement::Serving)),
+    (Some(ChangeStep::Soaking), Some(Retirement::Serving)),
+    (Some(ChangeStep::Soaking), Some(Retirement::Leaving)),
+    (Some(ChangeStep::Soaking), Some(Retirement::Draining)),
     (None, Some(Retirement::Stopping)),
 ];
 
@@ -132,7 +132,7 @@ async fn abort_during_drain(lab: &Lab, release: &str) -> Result<()> {
     wait_for_state(lab, |(_, other)| other >= Some(Retirement::Draining)).await?;
     run_ok(lab, &["abort", "--service", WEB]).await?;
     wait_for_state(lab, |(step, other)| {
-        step != Some(Step::Soaking) || other < Some(Retirement::Draining)
+        step != Some(ChangeStep::Soaking) || other < Some(Retirement::Draining)
     })
     .await?;
     // The old release soaks after the revert too, so replace the one-hour soak with a short one.
@@ -218,7 +218,7 @@ async fn second_port_needs_health_check_and_drains_on_scale_in() -> Result<()> {
         scale_in::add_to_group(lab, 0).await?;
         let never_healthy = Recipe { bad: Some(Defect::Health), ..Recipe::good("never") };
         start_rollout_on(lab, WEB, &never_healthy, "[deadlines]\nhealthy = \"1h\"\n").await?;
-        wait_for_state(lab, |(step, _)| step == Some(Step::Probing)).await?;
+        wait_for_state(lab, |(step, _)| step == Some(ChangeStep::Probing)).await?;
         lab.cloud.scale_in(&instance_id(lab.hosts[0].number)).await?;
         lab.wait("the drain of the second port", async |lab: &Lab| {
             let targets = lab.cloud.targets(WEB).await?;

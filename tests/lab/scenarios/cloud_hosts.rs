@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use anyhow::{Result, bail, ensure};
-use tests::poll_until;
+use tests::{Visitors, poll_until};
 
 use crate::{
     https::{ACME, DOMAIN, Internet, write_site_release},
@@ -72,7 +72,7 @@ async fn setup_finishes_after_an_interruption_at_every_step() -> Result<()> {
         };
         poll_until("h2 has the release and its secret", has_secret).await?;
         ensure!(internet.get(&format!("https://{DOMAIN}"))? == "one 200");
-        Ok(())
+        internet.judge(user, Visitors::Served).await
     })
     .await
 }

@@ -2,16 +2,20 @@
 
 mod backup;
 mod data;
+mod expiry;
 mod features;
 mod fleet_file;
 mod fronts;
 mod hold;
+mod late_address;
+mod new_address;
+mod nightly;
 mod reboot;
 
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
-use tests::poll_until;
+use tests::{Visitors, poll_until};
 
 use crate::{
     https::{
@@ -51,6 +55,7 @@ async fn bare_host_serves_https_through_rollouts() -> Result<()> {
         ensure!(!output.contains("warning"), "the configuration has warnings");
         ensure!(!user.shell(0, "ss -Hltn")?.contains(":2019"), "Caddy's admin endpoint is public");
         assert_contains(&internet.get(SITE)?, &["Down for maintenance", " 503"])?;
+        internet.judge(user, Visitors::RefusedOnPurpose).await?;
         for name in ["one", "two", "three"] {
             write_site_release(user, name, Some(&manifest(8080)))?;
         }
@@ -65,12 +70,15 @@ async fn bare_host_serves_https_through_rollouts() -> Result<()> {
         fs::write(user.home.join("page.html"), "Back at noon")?;
         user.setup("--maintenance-page page.html", 0).await?;
         load.assert_no_failures("two rollouts on one host", 0)?;
+        internet.judge(user, Visitors::Served).await?;
         drop(load);
 
         user.cli("stop web --reason test --yes --wait", 0).await?;
         ensure!(internet.get(SITE)? == "Back at noon 503");
+        internet.judge(user, Visitors::RefusedOnPurpose).await?;
         user.cli("start web --wait", 0).await?;
         ensure!(internet.get(SITE)? == "three 200");
+        internet.judge(user, Visitors::Served).await?;
 
         let misdirected = user.setup(&format!("--domain {DOMAIN},{MISDIRECTED_DOMAIN}"), 1).await?;
         assert_contains(
@@ -80,6 +88,7 @@ async fn bare_host_serves_https_through_rollouts() -> Result<()> {
         user.shell(0, "systemctl stop caddy")?;
         assert_contains(&user.setup("h1", 1).await?, &["Caddy on h1 is stopped"])?;
         user.setup(&format!("--domain {DOMAIN} --front h1"), 0).await?;
+        internet.judge(user, Visitors::Served).await?;
         assert_uninstall_keeps_data(user).await
     })
     .await
@@ -180,6 +189,7 @@ async fn site_is_added_to_an_existing_caddy() -> Result<()> {
         let output = user.setup(&format!("--domain {DOMAIN} {ACME}"), 0).await?;
         assert_contains(&output, &["through Caddy on h2", "admin endpoint", "the site is down if h2 is"])?;
         ensure!(internet.get(SITE)? == "one 200" && blog()? == "blog");
+        internet.judge(user, Visitors::Served).await?;
         assert_contains(&user.shell(1, "cat /etc/caddy/deployinator/web.caddy")?, &["health_fails 1"])?;
         assert_contains(&user.cli_over_ssh("hosts uninstall h2 --yes", 5).await?, &["the only host that serves", "--front"])?;
 
@@ -191,6 +201,7 @@ async fn site_is_added_to_an_existing_caddy() -> Result<()> {
         load.assert_no_failures("the rollout to the new port", 0)?;
         drop(load);
         ensure!(internet.get(SITE)? == "moved 200" && user.shell(0, "ss -Hltn")?.contains(":9000"));
+        internet.judge(user, Visitors::Served).await?;
 
         user.shell(0, "nft 'add table inet f; add chain inet f c { type filter hook input priority 0; }; add rule inet f c tcp dport 8079 drop'")?;
         assert_contains(&user.setup("--service web", 1).await?, &["cannot reach port 8079 of h1"])?;
@@ -255,6 +266,7 @@ async fn front_host_uninstalls_only_after_its_site_moves() -> Result<()> {
         point_dns_to(user, &[1])?;
         let load = internet.start_load();
         user.cli_over_ssh("hosts uninstall h1 --yes", 0).await?;
+        internet.judge(user, Visitors::Served).await?;
         load.assert_no_failures("the old front host uninstalled", 1)
     })
     .await
@@ -297,6 +309,7 @@ async fn closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()
         user.cli("rollback --urgent --wait", 0).await?;
         ensure!(internet.get(SITE)? == "one 200");
         load.assert_no_failures("an update and a rollback", 0)?;
+        internet.judge(user, Visitors::Served).await?;
 
         firewall("tcp dport 8181 drop")?;
         fs::write(user.home.join("scale.toml"), "service.web.instances = 2")?;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use tests::{code_block, code_blocks, poll_until};
+use tests::{Visitors, code_block, code_blocks, poll_until};
 
 use crate::{
     https::Internet,
@@ -71,6 +71,7 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
         user.run_script("deployinator rollback --wait", 0).await?;
         wait_for_title("Shop").await?;
         load.assert_no_failures("an update, a bad image and a rollback", 0)?;
+        internet.judge(user, Visitors::Served).await?;
         drop(load);
 
         let worker_pid = || user.shell(2, "pgrep -xf 'python3 shop.py work'");

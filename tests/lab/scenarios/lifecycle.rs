@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use demo::programs::Released;
 use model::fleet::SUPPORTED_LEVEL;
 use serde_json::Value;
-use tests::poll_until;
+use tests::{Visitors, poll_until};
 
 use crate::{
     https::{ACME, DOMAIN, Internet, SiteLoad, leftovers, write_site_release},
@@ -45,6 +45,7 @@ async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
         assert_upgrade_and_downgrade(user, &load).await?;
         assert_certificates_renew(user, &load).await?;
         ensure!(service_pids(user)? == pids, "a service was restarted");
+        internet.judge(user, Visitors::Served).await?;
 
         user.setup("h4", 0).await?;
         user.shell(3, "test -e /etc/deployinator/site.toml")?;
@@ -53,6 +54,7 @@ async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
             &[&format!("{}:8080", net::address(4))],
         )?;
         load.assert_no_failures("a new host", 1)?;
+        internet.judge(user, Visitors::Served).await?;
         user.cli("push ./two --wait", 0).await?;
         load.assert_no_failures("a rollout on four hosts", 0)?;
 
@@ -71,6 +73,7 @@ async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
         );
         user.cli("restart web --wait", 0).await?;
         load.assert_no_failures("a restart on the last host", 0)?;
+        internet.judge(user, Visitors::Served).await?;
         drop(load);
 
         user.cli_over_ssh("hosts uninstall --all --yes --delete-data", 0).await?;

@@ -1,19 +1,21 @@
 //! Runs the commands of the guide "NixOS on AWS" in a new repository. On a second day, the
 //! builder's timer has run, Deployinator and nixpkgs have new releases, and every host is replaced
-//! under load.
+//! under load. Finally, the fleet moves to a third party's application with another health path.
 //!
 //! Taken from the example: its Terraform configuration, userdata, NixOS configuration, application,
 //! smoke test, and workflows.
 //!
 //! Stand-ins: fakeaws for AWS, a mock for Terraform's provider, and an HTTP cache for the S3
-//! bucket. `nixos/tests` stands in for NixOS, and `tests/elixir/shop.nix` for the application's
-//! flake. The scenario plays GitHub's runner, and launches the Auto Scaling group's instances.
+//! bucket. `nixos/tests` stands in for NixOS, `tests/elixir/shop.nix` for nixpkgs' `mixRelease`, and
+//! Debian's httpbin for that of nixpkgs. The scenario plays GitHub's runner, and launches the Auto
+//! Scaling group's instances.
 
 mod builder;
 mod commands;
 mod group;
 mod guide;
 mod kernel;
+mod own_application;
 mod repositories;
 mod terraform;
 
@@ -63,37 +65,38 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
     let nixpkgs = repositories::nixpkgs(lab, &programs, IMAGE_KERNEL)?;
     repositories::create(lab, &engineer, &nixpkgs).await?;
 
-    let group = create_fleet(lab, &engineer).await?;
+    let mut group = create_fleet(lab, &engineer).await?;
     let target_group = TerraformState::read(lab)?.target_group()?;
     let first_load = deploy_hello(lab, &engineer).await?;
 
-    let builder = BuilderConfig::evaluate(lab).await?;
-    let first = build(lab, "1.0.0", false)?;
-    let (workflow, timing) = deploy_from_github(lab, &engineer, &builder, &first).await?;
-    print_time("first update", &group, &target_group, &timing);
-    assert_version(lab, &engineer, &group, "1.0.0").await?;
+    let [deploy_app, smoke_test] = guide::blocks("Run the smoke test")?;
+    println!("{}", engineer.run(lab, &format!("exec 2>&1; {deploy_app}")).await?);
+    assert_version(lab, &engineer, &group, "1.0.0", "missing").await?;
     let load = start_load(lab, 4);
     assert_no_failures("hello", first_load).await?;
 
-    // The smoke test uploads its releases, so they are in no cache.
-    let [smoke_test] = guide::blocks("Run the smoke test")?;
-    let smoke_test = format!(
-        "{} --yes --deadline {SMOKE_TEST_DEADLINE_SECS} --good {} --bad {}",
-        smoke_test.trim(),
-        build(lab, "1.1.0", false)?,
-        build(lab, "1.1.1", true)?
-    );
+    let smoke_test = format!("{} --yes --deadline {SMOKE_TEST_DEADLINE_SECS}", smoke_test.trim());
     let smoke_test = engineer.start(lab, &smoke_test);
     let report = group.maintain_during(lab, smoke_test).await?;
     report.lines().for_each(|line| println!("figures: smoke test: {line}"));
     group.wait_for_capacity(lab).await?;
 
+    let builder = BuilderConfig::evaluate(lab).await?;
+    let (workflow, first, timing) = deploy_from_github(lab, &engineer, &builder).await?;
+    print_time("first merge", &group, &target_group, &timing);
+    assert_version(lab, &engineer, &group, "2.0.0", "present").await?;
+
+    // This release is uploaded, so it is in no cache.
+    let upload = build(lab, "2.1.0")?;
+    let push = format!("deployinator --fleet shop push {upload} --nix-key ~/shop.key --wait");
+    engineer.run(lab, &push).await?;
+
     // The second day. The commit with the new pins is deployed before `system` has built it.
     builder.assert_warm_after_the_night(lab, &first).await?;
     move_pins(lab, &engineer, &repositories::nixpkgs(lab, &programs, NEW_KERNEL)?).await?;
-    let last = build(lab, "1.2.0", false)?;
+    let last = build(lab, "2.2.0")?;
     let timing = workflow.deploy(lab, &last).await?;
-    print_time("later update", &group, &target_group, &timing);
+    print_time("later merge", &group, &target_group, &timing);
 
     // A builder that has lost the system gets it from the cache.
     builder::collect_garbage(lab).await?;
@@ -101,15 +104,21 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
 
     workflow.publish_system(lab).await?;
     replace_hosts(lab, &group).await?;
-    assert_version(lab, &engineer, &group, "1.2.0").await?;
+    assert_version(lab, &engineer, &group, "2.2.0", "present").await?;
 
     // No remaining host has ever run this release, and all hosts that received its upload are gone.
     engineer
         .run(lab, "deployinator --fleet shop rollback --service web --service worker --wait")
         .await?;
-    assert_version(lab, &engineer, &group, "1.1.0").await?;
+    assert_version(lab, &engineer, &group, "2.1.0", "present").await?;
 
+    // httpbin takes no POST at `/`.
+    let last_load = start_load(lab, 1);
+    own_application::change_health_path(lab, &engineer, &mut group).await?;
     assert_no_failures("shop", load).await?;
+    own_application::deploy_httpbin(lab, &engineer, &nixpkgs).await?;
+    assert_no_failures("httpbin", last_load).await?;
+
     let counters = lab.cloud.counters(WEB).await?;
     ensure!(counters.failed() == 0, "the load balancer saw failures: {counters:?}");
     Ok(())
@@ -167,29 +176,30 @@ async fn deploy_hello(lab: &Lab, engineer: &Engineer) -> Result<Load> {
     Ok(load)
 }
 
+/// Returns the workflow, and the store path and timing of its first job.
 async fn deploy_from_github(
     lab: &Lab,
     engineer: &Engineer,
     builder: &BuilderConfig,
-    release: &str,
-) -> Result<(Workflow, Timing)> {
+) -> Result<(Workflow, String, Timing)> {
     let [create_builder, set_secret, add_workflows, watch] = guide::blocks("Deploy from GitHub")?;
     let userdata = TerraformState::read(lab)?.userdata()?;
     engineer.run(lab, create_builder).await?;
     ensure!(TerraformState::read(lab)?.userdata()? == userdata, "the hosts' settings changed");
 
     let too_early =
-        "echo made-up | deployinator --fleet shop secrets set EARLY --service worker 2>&1";
+        "echo made-up | deployinator --fleet shop secrets set EARLY --service worker --stage 2>&1";
     let warning = engineer.run(lab, too_early).await?;
     ensure!(warning.contains("secrets grant --future-hosts --service worker"), "{warning}");
     println!("{}", engineer.run(lab, &format!("exec 2>&1; {set_secret}")).await?);
 
     engineer.run(lab, add_workflows).await?;
+    let release = engineer.run(lab, "nix build ./app && readlink result").await?.trim().to_owned();
     let watcher = engineer.start(lab, watch);
     let workflow = Workflow::new(lab, builder).await?;
-    let timing = workflow.deploy(lab, release).await?;
+    let timing = workflow.deploy(lab, &release).await?;
     watcher.await??;
-    Ok((workflow, timing))
+    Ok((workflow, release, timing))
 }
 
 /// Upgrades Deployinator and the system's nixpkgs, and pushes both commits.
@@ -241,10 +251,9 @@ async fn replace_hosts(lab: &mut Lab, group: &Group) -> Result<()> {
 }
 
 /// Builds the application, and returns its unsigned store path.
-fn build(lab: &Lab, version: &str, is_broken: bool) -> Result<String> {
+fn build(lab: &Lab, version: &str) -> Result<String> {
     let expression = format!("{ROOT}/tests/elixir/shop.nix");
-    lab.builder
-        .nix_build(&format!("{expression} --argstr version {version} --arg broken {is_broken}"))
+    lab.builder.nix_build(&format!("{expression} --argstr version {version}"))
 }
 
 /// Every second worker sends POST requests. The applications have no slow routes.
@@ -259,12 +268,13 @@ fn start_load(lab: &Lab, short_workers: usize) -> Load {
 }
 
 /// Asserts that `status` shows both services running `version` on exactly the group's instances,
-/// and that every target has the secret.
+/// and that every target reports its secret as `secret`.
 async fn assert_version(
     lab: &Lab,
     engineer: &Engineer,
     group: &Group,
     version: &str,
+    secret: &str,
 ) -> Result<()> {
     let instances = group.in_service(lab).await?;
     let status = engineer.run(lab, "deployinator --fleet shop status --output json").await?;
@@ -286,7 +296,7 @@ async fn assert_version(
 
     // After exactly this lag, no answer may be wrong. Polling would accept a longer one.
     sleep(PROPAGATION).await;
-    let expected = format!("shop {version} secret=present\n");
+    let expected = format!("shop {version} secret={secret}\n");
     // The load balancer uses round robin, but other requests interleave, so send enough to reach
     // every target.
     for _ in 0..instances.len() * 10 {

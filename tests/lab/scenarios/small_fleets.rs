@@ -5,7 +5,7 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::poll_until;
+use tests::{Visitors, poll_until};
 
 use crate::{
     https::{ACME, DOMAIN, Internet, point_dns_to, write_site_release},
@@ -47,7 +47,8 @@ async fn wait_for_page(user: &Workstation, internet: &Internet, page: &str) -> R
     })
     .await;
     user.cli("status", 0).await?;
-    served.map(drop)
+    served?;
+    internet.judge(user, Visitors::Served).await
 }
 
 /// The arguments of the commands that the output suggests, in order.
@@ -193,12 +194,14 @@ async fn setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
                 fail_with_a_damaged_backup(user, &rebuild).await?;
             }
             let from = if has_backup { " --from fleet.backup" } else { "" };
+            // A backup makes the site a deployed one, which is down until its release is back.
+            let code = i32::from(has_backup);
             let output = if index == 2 {
-                let output = recover(user, &format!("h1 --lost h1{from}"), 0).await?;
+                let output = recover(user, &format!("h1 --lost h1{from}"), code).await?;
                 assert_is_protected(&internet)?;
                 output
             } else {
-                user.setup(&format!("{rebuild}{from}"), 0).await?
+                user.setup(&format!("{rebuild}{from}"), code).await?
             };
             ensure!(output.contains("(TOKEN)") == has_backup, "the secrets are not listed");
             ensure!(user.cli("history", 0).await?.contains("completed") == has_backup);
@@ -258,12 +261,15 @@ fn move_h1_to(user: &Workstation, index: usize) -> Result<()> {
     point_dns_to(user, &[index])
 }
 
-/// Starts a rebuild from a corrupt backup. It fails halfway, because only the new agent verifies
-/// the checksum.
+/// A corrupt backup is refused at once. One that claims a later format fails halfway, because the
+/// command line leaves its checksum to the new agent.
 async fn fail_with_a_damaged_backup(user: &Workstation, rebuild: &str) -> Result<()> {
     let backup = fs::read_to_string(user.home.join("fleet.backup"))?;
     fs::write(user.home.join("damaged"), backup.replace("TOKEN", "TAKEN"))?;
-    assert_contains(&user.setup(&format!("{rebuild} --from damaged"), 1).await?, &["checksum"])?;
+    assert_contains(&user.setup(&format!("{rebuild} --from damaged"), 64).await?, &["checksum"])?;
+
+    fs::write(user.home.join("later"), backup.replacen(r#""format":2"#, r#""format":99"#, 1))?;
+    assert_contains(&user.setup(&format!("{rebuild} --from later"), 1).await?, &["checksum"])?;
     assert_contains(&user.setup("h1", 64).await?, &["unfinished"])
 }
 
@@ -328,9 +334,11 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         .await?;
         assert_recovered(user).await?;
         load.assert_no_failures("its return to Caddy's hosts", 1)?;
+        internet.judge(user, Visitors::Served).await?;
         drop(load);
 
         restore_voter_from_snapshot(user, survivor).await?;
+        internet.judge(user, Visitors::Served).await?;
         lose_laptop_and_voter(user, lost).await?;
         wait_for_page(user, &internet, &page).await
     })
@@ -422,6 +430,7 @@ async fn recover_survives_either_host_during_a_migration() -> Result<()> {
             boot_again(user, lost).await?;
             take_back(user, lost).await?;
             assert_recovered(user).await?;
+            internet.judge(user, Visitors::Served).await?;
         }
         Ok(())
     })
@@ -444,6 +453,11 @@ async fn start_migration(user: &Workstation, release: &str) -> Result<usize> {
 /// Boots a host after [`persist_account`], with SSH.
 async fn boot_again(user: &mut Workstation, host: usize) -> Result<()> {
     user.hosts[host].power_on()?;
+    start_sshd(user, host).await
+}
+
+/// Starts sshd again after a boot.
+pub(super) async fn start_sshd(user: &Workstation, host: usize) -> Result<()> {
     let config = user.hosts[host].disk.join("sshd_config");
     let sshd = format!("/usr/sbin/sshd -D -e -f '{}'", config.display());
     user.shell(host, &format!("mkdir -p /run/sshd; systemd-run --unit lab-sshd {sshd}"))?;
@@ -453,7 +467,7 @@ async fn boot_again(user: &mut Workstation, host: usize) -> Result<()> {
 
 /// Makes the accounts and logins survive a reboot. Unlike a real host, a lab host loses `/etc/passwd`
 /// at each boot.
-fn persist_account(user: &Workstation, host: usize) -> Result<()> {
+pub(super) fn persist_account(user: &Workstation, host: usize) -> Result<()> {
     let script = r"
 tar -C / -cf /usr/local/accounts.tar etc/passwd etc/group etc/shadow etc/hosts etc/sudoers.d/lab etc/ssh/lab_keys var/lib/deployinator-homes
 mkdir -p /etc/systemd/system/deployinatord.service.d

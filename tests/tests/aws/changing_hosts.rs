@@ -105,3 +105,14 @@ async fn push_and_check_warn_of_a_short_drain() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn demo_does_not_warn_of_its_own_short_drain() -> Result<()> {
+    let demo = demo::programs::Programs::find()?.agent.with_file_name("deployinator-demo");
+    let mut command = tokio::process::Command::new(demo);
+    let output = command.args(["--aws", "--bad", "health"]).output().await?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.contains("rolled back") && !text.contains("warning"), "{text}");
+    Ok(())
+}

@@ -32,6 +32,8 @@ use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT, hold, policy, poll_until};
 /// The documented rate limit that all AWS calls of one agent share.
 const CALLS_PER_SECOND: u32 = 5;
 const BURST: u32 = 20;
+/// The leader reads a target group's health for all hosts, and has a separate limit for that.
+const LEADER_READS_PER_SECOND: u32 = 10;
 
 /// Starts three instances that run release 1 behind an ALB.
 async fn serving_fleet() -> Result<(Cloud, TestFleet, v1::PushResponse)> {
@@ -89,17 +91,26 @@ async fn rollout_behind_an_alb_fails_no_request() -> Result<()> {
         let counts: Vec<u64> = calls.iter().filter(is_action).map(|count| count.calls).collect();
         assert_eq!(counts, [1, 1, 1], "each host makes {action} once: {calls:#?}");
     }
-    // The most calls that the rate limit allows one agent in this time.
     let seconds = took.as_secs() + 1;
-    let max_calls = u64::from(BURST) + u64::from(CALLS_PER_SECOND) * seconds;
+    let own_limit = u64::from(BURST) + u64::from(CALLS_PER_SECOND) * seconds;
+    let leader_reads = u64::from(LEADER_READS_PER_SECOND) * seconds;
+    let mut reads_above_own_limit = 0;
     for host in &ids {
-        let host_calls = calls
-            .iter()
-            .filter(|count| count.caller == *host && !count.action.starts_with("imds:"));
-        let host_calls: u64 = host_calls.map(|count| count.calls).sum();
-        println!("{host} made {host_calls} calls in {seconds} s");
-        assert!(host_calls <= max_calls, "{host} made {host_calls} calls in {seconds} s");
+        let mut health_reads = 0;
+        let mut other_calls = 0;
+        for count in calls.iter().filter(|count| count.caller == *host) {
+            if count.action == "elasticloadbalancing:DescribeTargetHealth" {
+                health_reads += count.calls;
+            } else if !count.action.starts_with("imds:") {
+                other_calls += count.calls;
+            }
+        }
+        println!("{host} made {health_reads} reads and {other_calls} other calls in {seconds} s");
+        assert!(other_calls <= own_limit, "{host} made {other_calls} calls in {seconds} s");
+        reads_above_own_limit += (health_reads + other_calls).saturating_sub(own_limit);
     }
+    // The whole fleet gets the leader's limit once, whichever host led.
+    assert!(reads_above_own_limit <= leader_reads, "in {seconds} s: {calls:#?}");
     Ok(())
 }
 

@@ -8,9 +8,12 @@ use demo::{
     cloud::{Cloud, TAG, fast_group_options},
     fleet::SERVICE,
     load::{Load, LoadOptions, Totals},
+    releases::Recipe,
 };
-use fakeaws::{Fault, FaultKind, GroupOptions, SCALING_TAG, ScalingOptions, TerminationHook};
-use tests::{TestFleet, WAIT_TIMEOUT, host, phase_of, poll_until, query_release};
+use fakeaws::{
+    Fault, FaultKind, GroupOptions, NewListener, SCALING_TAG, ScalingOptions, TerminationHook,
+};
+use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT, host, phase_of, poll_until, query_release};
 
 use super::{serving_fleet, serving_fleet_with};
 
@@ -85,6 +88,50 @@ async fn scale_in_drains_the_host_and_fails_no_request() -> Result<()> {
     let totals = scale_in_under_load(&cloud, &mut fixture, 1).await?;
     assert!(totals.failed > 0, "the load should detect an undrained host: {totals:#?}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_group_counts_as_drained_and_another_is_awaited() -> Result<()> {
+    let drain =
+        GroupOptions { deregistration_delay: Duration::from_secs(4), ..fast_group_options() };
+    let cloud = Cloud::start(&drain).await?;
+    let other = cloud.control.put_group("other", &drain).await?;
+    let mut fixture = TestFleet::in_cloud(3, &cloud, "").await?;
+    for agent in &fixture.fleet.agents {
+        let groups = format!("target_groups = [{{ arn = \"{}\" }}, ", other.arn);
+        AgentCommand::new(fixture.agent_program(), &agent.config)
+            .replace("target_groups = [", &groups)?;
+    }
+    let listener = NewListener { address: ([127, 0, 0, 1], 0).into(), group: other.name };
+    cloud.control.listen("front", &listener).await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.wait_until_formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    let hook = TerminationHook {
+        name: "deployinator".into(),
+        timeout: Duration::from_secs(600),
+        notifies: None,
+    };
+    let options = ScalingOptions { hooks: vec![hook], ..ScalingOptions::default() };
+    for agent in &fixture.fleet.agents {
+        add_to_scaling_group(&cloud, &agent.host, &options).await?;
+    }
+
+    cloud.control.delete_group("other").await?;
+    let totals = scale_in_under_load(&cloud, &mut fixture, 2).await?;
+    assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
+
+    // The last host has no majority, so it drains by itself.
+    fixture.fleet.kill(1)?;
+    cloud.control.delete_group(SERVICE).await?;
+    let last = &fixture.fleet.agents[0].host;
+    cloud.control.scale_in(last).await?;
+    poll_until("the instance is terminated", async || {
+        let instances = cloud.control.instances().await.ok()?;
+        instances.into_iter().find(|instance| instance.id == *last && instance.state != "running")
+    })
+    .await
+    .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

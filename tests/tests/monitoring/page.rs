@@ -70,7 +70,7 @@ async fn page_supports_keyboard_and_shows_rollout_progress() -> Result<()> {
     )
     .await?;
     browser.wait_for_text("h1", "web is being updated").await?;
-    browser.wait_for_text("#waits", "No action needed").await?;
+    browser.wait_for_text("#waits", "Ends by itself").await?;
     browser.wait_until("3 < $$('.bar.probing').length").await?;
     browser.assert_renders("rolling").await?;
     browser.wait_for_text("#history tbody tr:first-child", "Completed").await?;

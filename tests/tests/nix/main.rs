@@ -7,6 +7,7 @@ mod caches;
 mod costs;
 mod elixir;
 mod nixos;
+mod s3;
 #[path = "../../../crates/adapters/nixstore/tests/real/test_nix.rs"]
 #[allow(dead_code)]
 mod test_nix;

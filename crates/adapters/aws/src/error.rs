@@ -74,7 +74,7 @@ const INVALID_CREDENTIALS: [&str; 8] = [
     "UnrecognizedClientException",
 ];
 /// Error codes for missing resources and invalid requests, which a retry cannot fix.
-const INVALID_REQUEST: [&str; 18] = [
+const INVALID_REQUEST: [&str; 17] = [
     "DecryptionFailure",
     "InvalidConfigurationRequest",
     "InvalidParameterCombination",
@@ -87,7 +87,6 @@ const INVALID_REQUEST: [&str; 18] = [
     "ParameterVersionNotFound",
     "ResourceNotFoundException",
     "TargetGroupAssociationLimit",
-    "TargetGroupNotFound",
     "TooManyRegistrationsForTargetId",
     "TooManyTargets",
     "UnknownParameter",
@@ -95,6 +94,7 @@ const INVALID_REQUEST: [&str; 18] = [
     "ValidationException",
 ];
 
+const MISSING_GROUP: &str = "TargetGroupNotFound";
 /// The error code for a target that is not in the group or cannot be registered.
 pub const INVALID_TARGET: &str = "InvalidTarget";
 
@@ -136,6 +136,8 @@ impl CallError {
                 let has_code = |codes: &[&str]| codes.contains(&code.as_str());
                 if has_code(&THROTTLED) || *status == 429 {
                     FaultKind::Throttled
+                } else if code == MISSING_GROUP {
+                    FaultKind::MissingGroup
                 } else if has_code(&DENIED)
                     || has_code(&INVALID_CREDENTIALS)
                     || has_code(&INVALID_REQUEST)
@@ -273,7 +275,7 @@ mod tests {
 
     #[test]
     fn error_codes_map_to_fault_kinds() {
-        use FaultKind::{Permanent, Throttled, Transient};
+        use FaultKind::{MissingGroup, Permanent, Throttled, Transient};
         let table = [
             ("Throttling", 400, Throttled),
             ("ThrottlingException", 400, Throttled),
@@ -283,7 +285,7 @@ mod tests {
             ("Odd", 429, Throttled),
             ("AccessDenied", 403, Permanent),
             ("UnauthorizedOperation", 403, Permanent),
-            ("TargetGroupNotFound", 400, Permanent),
+            ("TargetGroupNotFound", 400, MissingGroup),
             ("ValidationError", 400, Permanent),
             ("InvalidTarget", 400, Permanent),
             ("InvalidClientTokenId", 403, Permanent),

@@ -47,6 +47,7 @@ impl CallError {
     fn kind(&self) -> FaultKind {
         match self {
             Self::Status { status: StatusCode::TOO_MANY_REQUESTS, .. } => FaultKind::Throttled,
+            Self::Status { status: StatusCode::NOT_FOUND, .. } => FaultKind::MissingGroup,
             Self::Status { status, .. } if status.is_client_error() => FaultKind::Permanent,
             Self::Request(_) | Self::Http(httpclient::Error::Invalid(_)) => FaultKind::Permanent,
             Self::Http(_) | Self::Response(_) | Self::Status { .. } => FaultKind::Transient,
@@ -213,7 +214,7 @@ mod tests {
         let table = [
             (StatusCode::TOO_MANY_REQUESTS, FaultKind::Throttled),
             (StatusCode::FORBIDDEN, FaultKind::Permanent),
-            (StatusCode::NOT_FOUND, FaultKind::Permanent),
+            (StatusCode::NOT_FOUND, FaultKind::MissingGroup),
             (StatusCode::INTERNAL_SERVER_ERROR, FaultKind::Transient),
             (StatusCode::SERVICE_UNAVAILABLE, FaultKind::Transient),
             (StatusCode::FOUND, FaultKind::Transient),

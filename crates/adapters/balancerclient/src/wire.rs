@@ -132,6 +132,8 @@ pub struct Faults {
     pub error_calls: u32,
     /// The number of calls to reject with 403.
     pub refuse_calls: u32,
+    /// The number of calls to reject with 404, as if the group were deleted.
+    pub missing_calls: u32,
     /// The number of calls that take effect but return 500.
     pub lose_answers: u32,
     /// A delay before every call.

@@ -1,9 +1,9 @@
 //! Parses a channel's content: a pointer to a release.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::collections::BTreeMap;
 
 use model::{fleet::Provenance, text::DecodeError};
-use ports::channel::LIMIT_BYTES;
+use ports::{channel::LIMIT_BYTES, format::hex};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -123,11 +123,7 @@ impl Pointer {
 /// A fingerprint of a channel's content, ignoring leading and trailing whitespace.
 #[must_use]
 pub fn fingerprint(content: &[u8]) -> String {
-    let digest = Sha256::digest(content.trim_ascii());
-    digest.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex(&Sha256::digest(content.trim_ascii()))
 }
 
 #[cfg(test)]

@@ -16,9 +16,7 @@ mod store;
 mod tests;
 mod unpack;
 
-use ports::channel::Address;
-
-use crate::listing::hex;
+use ports::{channel::Address, format::hex};
 
 pub use self::{
     format::plain_head,

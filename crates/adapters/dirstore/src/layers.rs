@@ -13,9 +13,11 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use ports::format::hex;
+
 use crate::{
     error::StoreError,
-    listing::{EntryTag, FileHash, Listing, ListingEntry, hex},
+    listing::{EntryTag, FileHash, Listing, ListingEntry},
     originals::Originals,
     read, repair, write,
 };

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use ports::format::format_bytes;
+
 use crate::error::StoreError;
 
 /// Limits on release size and disk usage.
@@ -61,24 +63,9 @@ impl Disk {
     pub(crate) fn of(folder: &Path) -> Result<Self, StoreError> {
         let disk = rustix::fs::statvfs(folder)
             .map_err(|error| StoreError::io("check the free space of", folder)(error.into()))?;
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        Ok(Self { free: bytes(disk.f_bavail), total: bytes(disk.f_blocks) })
+        let total = disk.f_blocks.saturating_mul(disk.f_frsize);
+        Ok(Self { free: atomicfile::free_bytes(&disk), total })
     }
-}
-
-/// Formats a size with binary units.
-pub(crate) fn format_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    let mut value = bytes as f64;
-    let mut text = format!("{bytes} bytes");
-    for unit in UNITS {
-        if value < 1024.0 {
-            break;
-        }
-        value /= 1024.0;
-        text = format!("{value:.1} {unit}");
-    }
-    text
 }
 
 #[cfg(test)]
@@ -107,11 +94,5 @@ mod tests {
     fn repair_copies_leave_percentage_or_reserve_free() {
         assert_eq!(SMALL.for_repair_copies(1 << 20).reserve_bytes, (1 << 20) / 100 * 10);
         assert_eq!(SMALL.for_repair_copies(2048).reserve_bytes, 1024);
-    }
-
-    #[test]
-    fn byte_counts_are_human_readable() {
-        let all = [0, 1023, 1024, 8 << 30, u64::MAX].map(format_bytes);
-        assert_eq!(all, ["0 bytes", "1023 bytes", "1.0 KiB", "8.0 GiB", "16777216.0 TiB"]);
     }
 }

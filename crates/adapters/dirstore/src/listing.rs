@@ -10,6 +10,7 @@ use std::{
 };
 
 use model::ReleaseId;
+use ports::format::hex;
 use sha2::{Digest, Sha256};
 
 use crate::content::{self, Entry, Kind};
@@ -179,12 +180,7 @@ impl Listing {
 /// The SHA-256 of a content listing, in hex.
 #[must_use]
 pub fn digest(list: &[u8]) -> String {
-    hex(&Sha256::digest(list).into())
-}
-
-pub(crate) fn hex(hash: &FileHash) -> String {
-    let digits = hash.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+    hex(&Sha256::digest(list))
 }
 
 #[cfg(test)]

@@ -20,12 +20,13 @@ use std::{
 };
 
 use model::ReleaseId;
+use ports::format::hex;
 
 use crate::{
     capabilities,
     error::StoreError,
     layers::LayerHashes,
-    listing::{EntryTag, FileHash, Listing, ListingEntry, hex},
+    listing::{EntryTag, FileHash, Listing, ListingEntry},
     read, write,
 };
 

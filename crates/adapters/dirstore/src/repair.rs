@@ -10,6 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use ports::format::hex;
 use rustix::process::geteuid;
 
 use crate::{
@@ -167,9 +168,7 @@ fn move_aside(target: &Path, modified_dir: &Path, entry: &ListingEntry) -> Resul
         Ok(_) => (),
         Err(_) => return Ok(()),
     }
-    let path_hash: String =
-        hash_of(&entry.path)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-    let folder = modified_dir.join(path_hash);
+    let folder = modified_dir.join(hex(&hash_of(&entry.path)[..8]));
     write::remove(&folder)?;
     fs::create_dir_all(&folder).map_err(StoreError::io("create", &folder))?;
     let to = folder.join(target.file_name().unwrap_or_default());

@@ -7,7 +7,22 @@ use std::{
 
 use ports::{Fault, FaultKind, store::Target};
 
-use crate::{command::CommandError, display};
+use crate::{command::CommandError, display, info::Settings, path::StorePath};
+
+/// `nix copy` skips the paths that a cache has, so publishing again adds no signature. `nix store
+/// sign --store CACHE` would sign whatever the cache holds, while `copy-sigs` copies a signature
+/// only if the cache's hash is that of the local build.
+const SIGN_IN_CACHE: &str = "on the machine that built the release, run `nix store sign -r -k FILE PATH` with a trusted key, \
+    then `nix store copy-sigs -r --refresh --store CACHE -s auto PATH`, and push it again. \
+    If no signature is imported, the cache has another build of the unsigned path: delete its .narinfo file there, \
+    and run `nix copy --refresh --to CACHE PATH`";
+
+/// Where a host got a store path from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Cache,
+    Upload,
+}
 
 /// A cache whose query failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +80,7 @@ pub(crate) enum StoreError {
         signed_by(signatures),
         trusted(keys)
     )]
-    NotSigned { path: String, signatures: Vec<String>, keys: Vec<String> },
+    NotSigned { path: String, origin: Origin, signatures: Vec<String>, keys: Vec<String> },
     /// The cache has no listing, and downloading the whole path failed.
     #[error(
         "inspect {place} in {cache}, which has no listing for it: publish with `write-nar-listing=true` to avoid downloading the whole release"
@@ -76,6 +91,11 @@ pub(crate) enum StoreError {
         "{path} is in a cache now, but the Nix daemon remembers a failed lookup for up to an hour: add the agent's user to trusted-users in the daemon's nix.conf, or set narinfo-cache-negative-ttl = 0 there"
     )]
     CachedMiss { path: String },
+    /// The daemon has cached the path's earlier signatures.
+    #[error(
+        "{path} is signed in its cache now, but the Nix daemon remembers its earlier signatures for up to 30 days: add the agent's user to trusted-users in the daemon's nix.conf, or set narinfo-cache-positive-ttl = 0 there, and restart the daemon"
+    )]
+    CachedSignatures { path: String },
     /// The daemon ignores cache and key overrides from untrusted users.
     #[error(
         "the Nix daemon ignores store.substituters and store.trusted_public_keys from the agent's user: add that user to trusted-users in the daemon's nix.conf, or configure caches and keys there ({message})"
@@ -150,6 +170,16 @@ impl StoreError {
         Self::NoSpace { path: path.to_owned(), problem }
     }
 
+    /// The path has a signature with the name of a trusted key, which Nix has rejected.
+    pub(crate) fn wrong_key(path: &StorePath, origin: Origin, settings: &Settings) -> Self {
+        Self::NotSigned {
+            path: path.to_string(),
+            origin,
+            signatures: vec!["a different key with the same name as a trusted key".to_owned()],
+            keys: settings.key_names(),
+        }
+    }
+
     pub(crate) fn kind(&self) -> FaultKind {
         match self {
             // A retry can succeed once the path is published, space is freed, or the cache
@@ -159,6 +189,7 @@ impl StoreError {
             | Self::DownloadInterrupted { .. }
             | Self::NotListed { .. }
             | Self::CachedMiss { .. }
+            | Self::CachedSignatures { .. }
             | Self::NoSpace { .. }
             | Self::Nix { .. } => FaultKind::Transient,
             Self::Io { source, .. } => match source.kind() {
@@ -212,14 +243,21 @@ impl StoreError {
             Self::NoCaches { .. } => Some(
                 "set store.substituters on the hosts, start their agents again, and push it again",
             ),
-            Self::NotSigned { .. } => Some(
-                "sign it with a trusted key, such as with `nix store sign -r -k FILE PATH`, publish it again, and push it again",
+            Self::NotSigned { origin: Origin::Cache, .. } => Some(SIGN_IN_CACHE),
+            Self::NotSigned { origin: Origin::Upload, .. } => Some(
+                "push again with `--nix-key FILE`, where FILE has the secret key of a trusted key",
             ),
             _ => None,
         }
     }
 
     pub(crate) fn into_fault(self, attempted: &str) -> Fault {
+        // A push checks only the release's own path, so an unsigned dependency fails in staging,
+        // where a fault has no separate advice.
+        if let Self::NotSigned { origin: Origin::Cache, .. } = self {
+            let text = format!("{self}. To sign it: {SIGN_IN_CACHE}");
+            return Fault::new(self.kind(), attempted, text);
+        }
         Fault::new(self.kind(), attempted, self)
     }
 }

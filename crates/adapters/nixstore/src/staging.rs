@@ -7,12 +7,12 @@ use std::{
 };
 
 use model::{Release, ReleaseId, StageProgress};
-use ports::store::Progress;
+use ports::{format::format_bytes, store::Progress};
 
 use crate::{
     Inner, LOCAL_TIMEOUT, Options,
     command::{CommandError, Invocation},
-    content, display,
+    content,
     error::StoreError,
     info::Plan,
     path::StorePath,
@@ -114,13 +114,13 @@ impl Inner {
         let store = dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir);
         let disk = rustix::fs::statvfs(store)
             .map_err(|error| StoreError::io("check the free space of", store)(error.into()))?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free = atomicfile::free_bytes(&disk);
         let needed = bytes.saturating_add(self.options.reserve_bytes);
         if needed <= free {
             return Ok(());
         }
-        let needed = display::bytes(needed);
-        let free = display::bytes(free);
+        let needed = format_bytes(needed);
+        let free = format_bytes(free);
         Err(StoreError::no_space(dir, format!("needs {needed} of free space, {free} is left")))
     }
 
@@ -190,6 +190,9 @@ impl Inner {
     pub(crate) fn with_fetch_options(&self, invocation: Invocation) -> Invocation {
         // Do not cache misses, because a push often follows right after publishing.
         let invocation = self.with_caches(invocation).option("narinfo-cache-negative-ttl", "0");
+        // Do not cache hits either, or a signature that was added since would be missed for 30
+        // days.
+        let invocation = invocation.option("narinfo-cache-positive-ttl", "0");
         let invocation =
             invocation.option("connect-timeout", "5").option("stalled-download-timeout", "20");
         // Without `fallback`, one unreachable cache aborts the search. It also allows local builds,
@@ -228,6 +231,11 @@ impl Inner {
             return StoreError::NotATrustedUser { message: stderr.clone() };
         }
         let Ok(settings) = self.settings().await else { return error };
+        for rejected in self.rejected_paths(source) {
+            if let Some(cause) = self.explain_rejection(&rejected, &settings).await {
+                return cause;
+            }
+        }
         // Query the path that Nix complained about, or else the release's own path.
         let stderr = source.stderr();
         let mentioned = plan
@@ -237,13 +245,6 @@ impl Inner {
         let suspect = plan.unknown.first().or(mentioned);
         let suspect = suspect.and_then(|text| StorePath::parse(&self.options.store_dir, text).ok());
         match self.find(suspect.as_ref().unwrap_or(path), &settings).await {
-            // The key's name is trusted, but the signature was made with a different key.
-            Ok(_) if stderr.iter().any(|line| line.contains("not signed by any of the keys")) => {
-                let path = suspect.as_ref().unwrap_or(path).as_str().to_owned();
-                let signatures =
-                    vec!["a different key with the same name as a trusted key".to_owned()];
-                StoreError::NotSigned { path, signatures, keys: settings.key_names() }
-            }
             // Prefer the download error, because newer Nix versions finish with a less specific
             // one.
             Ok(_) if let Some(why) = stderr.iter().rev().find_map(|line| download_error(line)) => {

@@ -16,7 +16,7 @@ mod errors;
 mod grpc;
 mod network;
 
-pub use network::{http, tcp};
+pub use network::{header_advice, http, tcp};
 
 /// The execution context of a command probe.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -63,7 +63,7 @@ impl Prober for ServiceProber {
     async fn probe(&self, spec: &ProbeSpec, address: SocketAddr) -> Result<(), ProbeFailure> {
         match spec {
             ProbeSpec::Tcp { timeout } => network::tcp(*timeout, address).await,
-            ProbeSpec::Http { path, status, lenient, headers, timeout } => {
+            ProbeSpec::Http { path, status, lenient, headers, timeout, .. } => {
                 network::http(path, (!lenient).then_some(*status), headers, *timeout, address).await
             }
             ProbeSpec::Grpc { service, timeout } => {

@@ -20,6 +20,9 @@ const HEADERS_LIMIT: usize = 5000;
 /// disconnects mid-response.
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// A response's status, and its `Location` header.
+type Answer = (u16, Option<HeaderValue>);
+
 /// Probes by connecting.
 ///
 /// # Errors
@@ -41,9 +44,14 @@ pub async fn http(
     address: SocketAddr,
 ) -> Result<(), ProbeFailure> {
     let request = request(path, headers, address)?;
-    let actual = fetch_status(timeout, request, address).await?;
-    if status.map_or(actual < 500, |status| actual == status) {
+    let host = request.headers()[header::HOST].clone();
+    let (actual, location) = fetch_status(timeout, request, address).await?;
+    if status.map_or(actual < 300, |status| actual == status) {
         return Ok(());
+    }
+    if status.is_none() && actual < 500 {
+        let next = location.filter(|_| actual < 400).and_then(|it| path_in_site(path, &it, &host));
+        return Err(ProbeFailure::TurnedAway(actual, next));
     }
 
     let advice = header_advice(actual, headers).unwrap_or_default();
@@ -57,9 +65,26 @@ pub async fn http(
     }
 }
 
+/// The path to which a request for `from` is redirected, unless it is on another site.
+fn path_in_site(from: &str, location: &HeaderValue, host: &HeaderValue) -> Option<String> {
+    let location = location.to_str().ok()?.split('#').next()?;
+    if let Some(rest) =
+        ["https://", "http://", "//"].iter().find_map(|it| location.strip_prefix(it))
+    {
+        let path = rest.strip_prefix(host.to_str().ok()?)?;
+        return path.starts_with('/').then(|| path.to_owned());
+    }
+    if location.starts_with('/') {
+        return Some(location.to_owned());
+    }
+    let (folder, _) = from.split('?').next()?.rsplit_once('/')?;
+    Some(format!("{folder}/{}", location.trim_start_matches("./")))
+}
+
 /// Names the headers that a proxy sends and the probe lacks, if they can explain the status. It
 /// names both at once, because a framework that checks one often checks the other next.
-fn header_advice(status: u16, headers: &BTreeMap<String, String>) -> Option<String> {
+#[must_use]
+pub fn header_advice(status: u16, headers: &BTreeMap<String, String>) -> Option<String> {
     let missing: Vec<_> = [("Host", "YOUR_DOMAIN"), ("X-Forwarded-Proto", "https")]
         .into_iter()
         .filter(|(name, _)| !headers.keys().any(|set| set.eq_ignore_ascii_case(name)))
@@ -79,7 +104,7 @@ async fn fetch_status(
     timeout: Duration,
     request: Request<Empty<Bytes>>,
     address: SocketAddr,
-) -> Result<u16, ProbeFailure> {
+) -> Result<Answer, ProbeFailure> {
     let deadline = time::Instant::now() + timeout;
     let connected = time::timeout_at(deadline, connect(address)).await;
     let stream = connected.unwrap_or_else(|_| Err(no_connection(timeout, address)))?;
@@ -106,7 +131,7 @@ async fn send(
     stream: TcpStream,
     request: Request<Empty<Bytes>>,
     deadline: time::Instant,
-) -> Option<Result<u16, ProbeFailure>> {
+) -> Option<Result<Answer, ProbeFailure>> {
     let label = format!("GET {}", request.uri());
     let failed = |error: hyper::Error| {
         let message = format!("{label}: {}", describe(&error));
@@ -125,13 +150,14 @@ async fn send(
             Ok(response) => response,
             Err(error) => return Some((Err(failed(error)), false)),
         };
-        let status = response.status().as_u16();
+        let answer =
+            (response.status().as_u16(), response.headers().get(header::LOCATION).cloned());
         let server_closes = server_closes(&response);
         let mut body = response.into_body();
         let until = deadline.min(time::Instant::now() + BODY_TIMEOUT);
         let _ =
             time::timeout_at(until, async { while let Some(Ok(_)) = body.frame().await {} }).await;
-        Some((Ok(status), server_closes))
+        Some((Ok(answer), server_closes))
     };
     let result = {
         // No automatic shutdown, because the code below decides which side closes first.
@@ -152,7 +178,7 @@ async fn send(
         let _ = stream.set_zero_linger();
     }
     close(stream);
-    result.map(|(status, _)| status)
+    result.map(|(answer, _)| answer)
 }
 
 /// A client that parses responses as leniently as curl.

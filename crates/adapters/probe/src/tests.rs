@@ -76,6 +76,7 @@ fn http(path: &str, timeout: Duration) -> ProbeSpec {
         path: path.into(),
         status: 200,
         lenient: false,
+        visitor: false,
         headers: BTreeMap::new(),
         timeout,
     }
@@ -106,6 +107,7 @@ async fn http_probe_uses_configured_request_and_status() {
         path: "/healthz?deep=1".into(),
         status: 204,
         lenient: false,
+        visitor: false,
         headers: BTreeMap::from([
             ("Host".into(), "www.example.org".into()),
             ("X-Probe".into(), "1".into()),
@@ -271,9 +273,27 @@ async fn invalid_request_fails_without_panic() {
         path: "/".into(),
         status: 200,
         lenient: false,
+        visitor: false,
         headers,
         timeout: TEST_TIMEOUT,
     };
     let failure = probe(&spec, address).await.expect_err("request should be invalid");
     assert!(failure.starts_with("GET /: "), "{failure}");
+}
+
+#[tokio::test]
+async fn lenient_probe_reports_only_redirects_within_the_site() {
+    let headers = BTreeMap::from([("Host".to_owned(), "shop.test".to_owned())]);
+    for (location, expected) in [
+        ("/en/?next=%2F#top", Some("/en/?next=%2F")),
+        ("login", Some("/shop/login")),
+        ("https://shop.test/login", Some("/login")),
+        ("https://shop.test:8443/login", None),
+        ("//accounts.test/login", None),
+    ] {
+        let response = format!("HTTP/1.1 302 Found\r\nLocation: {location}\r\n\r\n");
+        let service = service(Some(response.leak())).await;
+        let result = network::http("/shop/", None, &headers, TEST_TIMEOUT, service.address).await;
+        assert_eq!(result, Err(ProbeFailure::TurnedAway(302, expected.map(str::to_owned))));
+    }
 }

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use model::HostId;
+use model::{HostId, advice::RemoveHost};
 use ports::{Fault, Inventory, ListedHost, ListedState};
 use tokio::{sync::watch, time::Instant};
 use tracing::{info, warn};
@@ -200,8 +200,9 @@ fn notice(
     };
     (!names.is_empty()).then(|| {
         format!(
-            "does not find {}{more} in the inventory; an unlisted host keeps its place and its locks. Make inventory.command list it, or if it is permanently gone, run `deployinator hosts remove HOST --reason WHY`",
-            names.join(", ")
+            "does not find {}{more} in the inventory; an unlisted host keeps its place and its locks. Make inventory.command list it, or if it {}",
+            names.join(", "),
+ RemoveHost::ANY.when_gone()
         )
     })
 }

@@ -32,7 +32,7 @@ impl Spool {
         }
         let disk = rustix::fs::fstatvfs(&*self.0)?;
         let needed = bytes + RESERVE_BYTES;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free = atomicfile::free_bytes(&disk);
         if free < needed {
             let needed = needed.div_ceil(1 << 20);
             let free = free >> 20;

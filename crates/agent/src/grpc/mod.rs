@@ -49,7 +49,9 @@ const CONNECTION_WINDOW_BYTES: u32 = 64 * STREAM_WINDOW_BYTES;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ListenError {
     /// The address is in use, or does not belong to this machine.
-    #[error("cannot listen on {address}; is another agent running there?")]
+    #[error(
+        "cannot listen on {address}; is another agent running there, or has this host lost that address?"
+    )]
     Bind { address: SocketAddr, source: std::io::Error },
 }
 

@@ -6,6 +6,7 @@ use api::refusal::lost_host_hint;
 use host::{ledger, state_file::FileError};
 use model::{
     Revision, ServiceName,
+    advice::RemoveHost,
     fleet::{
         Assignment, Declaration, Enrolment, Mutation, Refusal, Rejection, Reply, UnsupportedLevel,
         since, supported_level,
@@ -173,8 +174,13 @@ pub(crate) async fn enrol(
             }
             Ok((_, Reply::Refused(refusal))) => {
                 let hint = match &refusal {
-                    Refusal::Rejected(Rejection::HostLost { host }) => lost_host_hint(host.as_str()),
-                    _ => "remove the old host with `deployinator hosts remove HOST --reason WHY`, or rename this one".into(),
+                    Refusal::Rejected(Rejection::HostLost { host }) => {
+                        lost_host_hint(host.as_str())
+                    }
+                    _ => format!(
+                        "remove the old host with `{}`, or rename this one",
+                        RemoveHost::ANY
+                    ),
                 };
                 enrolled.send_replace(None);
                 error!(%refusal, "the fleet rejected this host; {hint}");

@@ -12,4 +12,5 @@ mod memory_use;
 mod open_ports;
 pub(crate) mod recorded_sites;
 pub(crate) mod recovery;
+mod site_certificates;
 pub(crate) mod status_reports;

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use api::v1::{RecordedFront, RecordedSites};
+use model::HostId;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
@@ -30,8 +31,15 @@ struct Service {
 
 #[derive(Deserialize)]
 struct Site {
+    #[serde(default)]
+    options: SiteOptions,
     fronts: Vec<String>,
     directives: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+struct SiteOptions {
+    domains: Vec<String>,
 }
 
 fn record(state_dir: &Path) -> Option<Record> {
@@ -43,6 +51,19 @@ fn record(state_dir: &Path) -> Option<Record> {
 /// Without a backup, the new cluster's log has no trace of a rebuild.
 pub(crate) fn was_rebuilt(state_dir: &Path) -> bool {
     record(state_dir).is_some_and(|it| it.was_rebuilt)
+}
+
+/// The domains for which `host` is a front host, each with its service. Returns `None` if the host
+/// has no usable copy.
+pub(super) fn fronted_domains(state_dir: &Path, host: &HostId) -> Option<BTreeMap<String, String>> {
+    let mut domains = BTreeMap::new();
+    for (name, service) in record(state_dir)?.services {
+        let Some(site) = service.site else { continue };
+        if site.fronts.iter().any(|front| front == host.as_str()) {
+            domains.extend(site.options.domains.into_iter().map(|domain| (domain, name.clone())));
+        }
+    }
+    Some(domains)
 }
 
 /// Returns `None` if the host has no usable copy.

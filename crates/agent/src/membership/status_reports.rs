@@ -6,7 +6,10 @@ use model::{ServiceName, fleet::Assignment};
 use tokio::sync::{Notify, watch};
 use tracing::error;
 
-use super::{memory_use::MemoryUse, open_ports::OpenPorts, recorded_sites};
+use super::{
+    memory_use::MemoryUse, open_ports::OpenPorts, recorded_sites,
+    site_certificates::SiteCertificates,
+};
 use crate::{
     adapters,
     cluster::{
@@ -70,6 +73,7 @@ fn own_profile(context: &Context, running_services: &RunningServices) -> HostPro
         ahead_ms: Some(0),
         keys: credentials.map(tls::Credentials::keys).unwrap_or_default(),
         expiries: credentials.map(tls::Credentials::expiries).unwrap_or_default(),
+        site_certificates: Vec::new(),
         signed_services: signed.map(|name| name.to_string()).collect(),
         notify_targets: settings.notify.keys().cloned().collect(),
         applied_balancers: running_services
@@ -99,6 +103,7 @@ pub(crate) async fn send(
     let mut checked_at = None;
     let mut memory = MemoryUse::default();
     let mut open_ports = OpenPorts::default();
+    let mut site_certificates = SiteCertificates::open(context.state.path(), link.host());
     loop {
         let is_reloaded = reloads.borrow_and_update().has_changed();
         if is_reloaded || checked_at.is_none_or(|at| clock::now().since(at) >= NOTICES_INTERVAL) {
@@ -107,6 +112,8 @@ pub(crate) async fn send(
             profile = own_profile(&context, &running_services);
             open_ports.refresh(&running_services);
             profile.notices.extend_from_slice(open_ports.notices());
+            site_certificates.refresh();
+            profile.site_certificates = site_certificates.overdue().to_vec();
             let assignment = assignments.borrow().clone();
             let state = context.state.path();
             profile.notices.extend(services::missed_migrations::notices(&assignment, state));

@@ -58,7 +58,7 @@ pub(super) fn agent(out: &mut Scope<'_>, context: &Context, is_leading: bool) {
     for (certificate, expiry) in [("host", expiries.certificate), ("ca", expiries.ca)] {
         if let Some(expiry) = expiry {
             out.with("certificate", certificate)
-                .set_ms(catalog::CERTIFICATE_EXPIRY, tls::wall_time(expiry.0).0);
+                .set_ms(catalog::CERTIFICATE_EXPIRY, tls::wall_time(expiry.at).0);
         }
     }
 

@@ -181,7 +181,7 @@ pub(super) fn down(
     };
     let inspect = format!("`deployinator status --service {name}` shows each host{logs}");
     let mut causes = BTreeMap::<&str, Vec<&str>>::new();
-    for host in status.hosts.iter().filter(|host| host.is_included()) {
+    for host in status.needed_hosts() {
         let cause = match host.trouble.as_str() {
             _ if host.silent_ms.is_some() => "its agent does not answer",
             "" if host.is_crash_looping() => "the service keeps exiting",
@@ -215,7 +215,7 @@ pub(super) fn recovered(name: &ServiceName, status: &v1::ServiceStatus) -> Messa
     let title = match capacity.condition {
         Condition::Stopped => format!("{name} was down, and an operator has stopped it"),
         _ if !capacity.serves() => {
-            format!("{name} was down, and all its hosts are now drained or excluded")
+            format!("{name} was down, and an operator has now drained it")
         }
         _ => format!("{name} is up again: {}", in_service(status)),
     };
@@ -269,12 +269,7 @@ fn base_message(name: &ServiceName, release: Option<&v1::Release>) -> Message {
 
 fn in_service(status: &v1::ServiceStatus) -> String {
     let capacity = status.capacity();
-    format!(
-        "{} of {} in service{}",
-        capacity.serving,
-        capacity.expected,
-        capacity.instances_suffix()
-    )
+    format!("{} of {} in service{}", capacity.serving, capacity.expected, capacity.suffix())
 }
 
 fn with_others(text: &str, others: usize) -> String {

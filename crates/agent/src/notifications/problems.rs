@@ -78,6 +78,10 @@ impl Tracker {
             let message = match problems.first().and_then(|problem| warnings.get(problem)) {
                 Some(warning) => warning.clone(),
                 None if problems.contains(&Problem::Down) => {
+                    // The timer keeps running between crashes, but the message must be true.
+                    if services[&service].capacity().serves() {
+                        continue;
+                    }
                     messages::down(&service, services[&service], warnings)
                 }
                 None => messages::needs_person(&service, services[&service]),
@@ -139,14 +143,20 @@ fn sync_timers(timers: &mut Timers, keys: BTreeSet<(ServiceName, Problem)>, now:
 
 /// Whether the service is down. Its condition becomes `Ok` while a repair is being attempted, as in
 /// any normal update, so an existing outage (`was_down`) is continued until a host serves again.
+/// A crash loop continues it too, so that each restart does not report a recovery.
 fn is_down(service: &v1::ServiceStatus, was_down: bool) -> bool {
     let capacity = service.capacity();
     let is_planned =
         service.active.iter().flat_map(|it| &it.downtime).any(|downtime| downtime.stopped);
     match capacity.condition {
         Condition::Down => was_down || !is_planned || service.needs_person(),
-        Condition::Ok => was_down && capacity.serving == 0 && capacity.expected > 0,
-        Condition::Degraded | Condition::Stopped => false,
+        Condition::Ok => was_down && !capacity.serves() && capacity.expected > 0,
+        Condition::Degraded => {
+            was_down
+                && capacity.recovering > 0
+                && capacity.recovering == capacity.serving + capacity.others_serving
+        }
+        Condition::Stopped => false,
     }
 }
 
@@ -193,6 +203,15 @@ mod tests {
                 }
                 _ if word.contains('=') => (),
                 "out" => host.set_availability(v1::Availability::Out),
+                "excluded" => {
+                    host.excluded = Some(Default::default());
+                    service.completed = Some(Default::default());
+                }
+                "recovering" => {
+                    let probe = Some(v1::Probe { passed: true, ..Default::default() });
+                    host.health =
+                        Some(v1::Health { crash_loop: true, probe, ..Default::default() });
+                }
                 "probing" => {
                     host.change = Some(v1::Change {
                         phase: v1::HostPhase::Probing.into(),
@@ -225,7 +244,7 @@ mod tests {
         let expiry = |prefix: &str| {
             let days: u64 =
                 spec.split('+').find_map(|word| word.strip_prefix(prefix))?.parse().ok()?;
-            Some(tls::Expiry(now + Duration::from_secs(days * 86_400)))
+            tls::Expiry::from_millis(days * 86_400_000, 0)
         };
         let expiries = tls::Expiries { certificate: expiry("host="), ca: expiry("ca=") };
         crate::notifications::expiry::warnings(&[("h1".parse().unwrap(), expiries)], now)
@@ -298,6 +317,12 @@ mod tests {
             (2000, "out out out out", "service_down"),
             (2000, "changing retry_later changing retry_later", "needs_person"),
             (0, "out ok", ""),
+            (0, "out out out+excluded out+excluded out+excluded out+excluded", "service_down"),
+            (0, "out out excluded excluded excluded", "service_down service_recovered"),
+            (0, "ok recovering recovering", ""),
+            (2000, "out recovering recovering recovering", ""),
+            (2000, "out recovering recovering out", "service_down"),
+            (0, "out out recovering recovering recovering out", "service_down"),
             (0, "ok out+planned", ""),
             (0, "ok out+planned+halted", "service_down needs_person"),
             (0, "out+stopped out+stopped out+probing", ""),

@@ -11,7 +11,7 @@ use super::{commit, expiry, jobs, messages, probation, problems::Tracker, restor
 use crate::{
     cluster::link::Link,
     context::Context,
-    status::{fleet_status, silent_balancers},
+    status::{certificates, fleet_status, silent_balancers},
     tasks::Task,
 };
 
@@ -30,10 +30,12 @@ pub(super) async fn run(task: Task, context: &Context, link: &Link) {
         if let Some(interval) = interval.filter(|_| status_due <= clock::now()) {
             match fleet_status(context, link).await {
                 Some(status) => {
-                    let profiles = context.leadership.profiles(&fleet()).0;
+                    let profiles = context.leadership.profiles(&fleet());
                     let hosts: Vec<_> =
-                        profiles.into_iter().map(|(host, it)| (host, it.expiries)).collect();
-                    let mut warnings = expiry::warnings(&hosts, SystemTime::now());
+                        profiles.0.iter().map(|(host, it)| (host.clone(), it.expiries)).collect();
+                    let now = SystemTime::now();
+                    let mut warnings = expiry::warnings(&hosts, now);
+                    warnings.extend(expiry::site_warnings(&certificates::overdue(&profiles, now)));
                     warnings.extend(jobs::warnings(&status, &fleet().outbox));
                     warnings.extend(probation::warnings(&fleet(), &status));
                     warnings.extend(restores::messages(&fleet(), clock::wall()));

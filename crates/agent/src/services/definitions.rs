@@ -82,15 +82,18 @@ pub(super) fn override_notice(
 }
 
 /// A notice if another service declares the same persistent folder as `name`, but the two cannot
-/// share it. Only services that sort before `name` are compared, so that each pair is reported
-/// once.
+/// share it. For an image, only services that sort before `name` are compared, so that each pair is
+/// reported once.
 pub(super) fn unshared_notice(
-    state: &Path,
+    settings: &config::Settings,
     name: &ServiceName,
     running_services: &RunningServices,
 ) -> Option<String> {
-    let this_service = running_services.get(name)?;
-    let (release, definition) = this_service.world.definitions.front()?;
+    let (release, definition) = running_services.get(name)?.world.definitions.front()?;
+    if !release.id.is_image() {
+        return host::sharing::separate_folders_notice(settings, name, &release);
+    }
+    let state = &settings.agent.state_dir;
     running_services.range(..name).find_map(|(other, running)| {
         let (_, other_definition) =
             running.world.definitions.front().filter(|_| release.service(other).is_some())?;
@@ -101,13 +104,8 @@ pub(super) fn unshared_notice(
         let locate = |service, definition| {
             Data::of(state, service).locate_for(definition, folder).canonicalize().ok()
         };
-        let can_share = definition.container && other_definition.container;
-        let why = if release.id.is_image() && !can_share {
+        let why = if !(definition.container && other_definition.container) {
             "an image's services share one only with container = {}"
-        } else if !can_share
-            && this_service.table.settings.programs.user != running.table.settings.programs.user
-        {
-            "their accounts differ"
         } else if locate(name, &definition)? != locate(other, &other_definition)? {
             "both existed before, and folders are never merged"
         } else {

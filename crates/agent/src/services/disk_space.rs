@@ -1,12 +1,14 @@
-//! Reserves disk space in the state directory for restarts and rollbacks, and reports a full disk.
+//! Reserves disk space in the state directory for restarts and rollbacks, and reports a full or missing disk.
 
 use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use api::v1::Notice;
 use atomicfile::reserve;
-use host::checks::has_room;
+use host::{checks::has_room, transfer::DiskProblem};
+use model::ServiceName;
 
 use crate::tasks::Periodic;
 
@@ -37,10 +39,25 @@ pub(super) fn notice(state_dir: &Path) -> Option<String> {
         format!(
             "{} at {}, and takes no new release: free some space or inodes there. The agent's reserve for restarts \
              and rollbacks has {} of {} MiB left",
-            api::v1::Notice::FULL_DISK,
+            Notice::FULL_DISK,
             state_dir.display(),
             reserve::bytes_left(state_dir) >> 20,
             reserve::BYTES >> 20
         )
     })
+}
+
+/// The notice about the separate disk of a service's data. It makes `status --check` fail too.
+pub(super) fn data_notice(name: &ServiceName, problem: &DiskProblem) -> String {
+    match problem {
+        DiskProblem::Missing(why) => format!(
+            "{} of {name}: {why}. If {name} is running, first stop it, and move aside what it has written to that folder since",
+            Notice::MISSING_DISK
+        ),
+        DiskProblem::Full(point) => format!(
+            "{} at {}, with the data of {name}: free some space or inodes there",
+            Notice::FULL_DISK,
+            point.display()
+        ),
+    }
 }

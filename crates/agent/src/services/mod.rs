@@ -224,11 +224,7 @@ pub(crate) fn notices(context: &Context, running_services: &RunningServices) -> 
     for (name, running) in running_services {
         let Some(on_disk) = Table::of(&disk, name) else { continue };
         notices.extend(definitions::override_notice(name, running, &on_disk.settings));
-        notices.extend(definitions::unshared_notice(
-            &loaded.agent.state_dir,
-            name,
-            running_services,
-        ));
+        notices.extend(definitions::unshared_notice(&disk.settings, name, running_services));
         notices.extend(definitions::unused_data_notice(
             &loaded.agent.state_dir,
             name,
@@ -236,6 +232,7 @@ pub(crate) fn notices(context: &Context, running_services: &RunningServices) -> 
         ));
         notices.extend(definitions::kept_folders_notice(&loaded.agent.state_dir, name));
         notices.extend(running.world.assets_notice());
+        notices.extend(running.world.disk_problem().map(|it| disk_space::data_notice(name, &it)));
         notices.extend(definitions::limits_notice(name, running, &on_disk.settings));
         let has_process = running
             .drainable

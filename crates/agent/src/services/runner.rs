@@ -11,7 +11,7 @@ use std::{
 use host::ledger;
 use model::{
     ServiceName,
-    host::{Host, Ledger, MigrationProgress, Sighting},
+    host::{HostMachine, Ledger, MigrationProgress, Sighting},
 };
 use ports::fault::Chain;
 use supervisor::responder::ResponderClient;
@@ -54,7 +54,7 @@ pub(super) struct Runner {
 
 /// A host machine with its adapters.
 struct Machine {
-    host: Host,
+    host: HostMachine,
     worlds: Worlds,
     /// The task that keeps the check responder running. Aborting the task does not stop the
     /// responder's process.
@@ -231,7 +231,7 @@ impl ServiceSettings {
             })
         };
         let responder = responder.map(keep_running).map(AbortOnDropHandle::new);
-        Ok(Machine { host: Host::new(setup, ledger), worlds, responder })
+        Ok(Machine { host: HostMachine::new(setup, ledger), worlds, responder })
     }
 
     /// A machine with new settings, or with the old ones if the new ones cannot be used.

@@ -13,7 +13,7 @@ use host::{
     clock,
     state_file::{self, FileError},
 };
-use model::{fleet::Fleet, forming::Record};
+use model::{advice::RemoveHost, fleet::Fleet, forming::Record};
 use raft::{NodeId, OpenError};
 use rustix::fs::{FlockOperation, flock};
 
@@ -74,8 +74,9 @@ pub(super) fn run(state_dir: &Path) -> Result<(), ResetError> {
          next: follow `deployinator status`. It may ask for a recovery, or for a new grant of the \
          secrets\n  \
          next: if it shows a leader, but {host} stays unreachable, remove the old identity, and \
-         leave this host as it is: `deployinator hosts remove {host} --reason WHY`",
-        path.display()
+         leave this host as it is: `{}`",
+        path.display(),
+        RemoveHost(host.as_str())
     );
     Ok(())
 }

@@ -1,8 +1,10 @@
 //! Suggests the next step after a rollout has ended.
 
+use std::time::Duration;
+
 use model::{
     ServiceName,
-    advice::{Advice, Part, Remedy},
+    advice::{Advice, Part, Remedy, Rollback, SetPolicy},
     fleet::{
         Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, Service, Warning,
         stored_reason::StoredReason,
@@ -11,6 +13,9 @@ use model::{
 };
 
 use super::image_advice;
+
+/// The advice for a missed deadline doubles it, and proposes at least this.
+const MIN_LONGER_DEADLINE_MINUTES: u64 = 5;
 
 /// The suggested next step. `quarantined` is the reason that the release is quarantined, if it is.
 pub(super) fn next_step(
@@ -25,15 +30,14 @@ pub(super) fn next_step(
             if rollout.is_rollback()
                 && let Some(bad) = &rollout.before =>
         {
-            let (state, option) = if rollout.quarantines.is_some() {
-                (", which is not quarantined", " --quarantine --reason WHY")
-            } else {
-                ("", "")
-            };
+            let mut command = further_rollback(fleet, rollout);
+            let mut state = "";
+            if rollout.quarantines.is_some() {
+                (command, state) = (command.quarantine(), ", which is not quarantined");
+            }
             format!(
-                "the rollback failed, and {service} is still on {}{state}. Push a fix, or choose another target: `{}{option}`{}",
+                "the rollback failed, and {service} is still on {}{state}. Push a fix, or choose another target: `{command}`{}",
                 bad.id,
-                further_rollback(fleet, rollout),
                 changed_secrets(fleet, rollout).unwrap_or_default()
             )
         }
@@ -56,7 +60,7 @@ pub(super) fn next_step(
             )
         }
         (Outcome::FailedInMigration | Outcome::Failed | Outcome::RolledBack, Some(why)) => {
-            retry_advice(rollout, outcome, why) + &staged_secrets(rollout)
+            retry_advice(fleet, rollout, outcome, why) + &staged_secrets(rollout)
         }
         (Outcome::RolledBack, None)
             if rollout.gating.fired.is_some()
@@ -79,9 +83,15 @@ pub(super) fn next_step(
     }
 }
 
-/// The planner advises a fix for one service, which would split an application.
+/// The planner advises a fix or a rollback for one service, which would split an application.
 pub(super) fn for_hold(fleet: &Fleet, hold: &Hold) -> Advice {
     let mut advice = hold.ends_when();
+    for part in &mut advice.0 {
+        if let Part::Remedy(Remedy::RollBack(to, services)) = part {
+            *services = fleet.rollback_group(&hold.service, Some(to));
+        }
+    }
+
     let Some(record) = fleet.services.get(&hold.service) else { return advice };
     let last_push = || record.last_push_of(record.last_completed()?);
     let Some(push) = record.active().filter(|it| !it.joint.is_empty()).or_else(last_push) else {
@@ -162,13 +172,10 @@ fn changed_secrets(fleet: &Fleet, rollback: &Rollout) -> Option<String> {
     let service = &rollback.service;
     let changed = fleet.services.get(service)?.secrets_changed_since(target);
     let first = changed.first()?;
-    let all =
-        if rollback.joint.is_empty() { std::slice::from_ref(service) } else { &rollback.joint };
-    let services = all.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(" --service ");
+    let command = Rollback::of(rollback.services()).to(&target.id).with("--with-staged-secrets");
     Some(format!(
         ". If the target needs the old values of {names}: stage each with `deployinator secrets set {first} --stage --service {service}` (`unset` if it had none), run \
-         `deployinator quarantine lift {id} --service {service} --reason WHY`, and then \
-         `deployinator rollback --to {id} --with-staged-secrets --service {services}`",
+         `deployinator quarantine lift {id} --service {service} --reason WHY`, and then `{command}`",
         names = model::secrets::list(&changed),
         id = target.id,
     ))
@@ -189,14 +196,14 @@ fn staged_secrets(rollout: &Rollout) -> String {
     }
     format!(
         ". It ran with staged secrets, which stay staged; if they were the cause, correct them with `--stage`, \
-         run `deployinator quarantine release {} --service {} --reason WHY`, and push it again",
+         run `deployinator quarantine lift {} --service {} --reason WHY`, and push it again",
         rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str()),
         rollout.service
     )
 }
 
 /// Explains how to deploy a quarantined release after all.
-fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
+fn retry_advice(fleet: &Fleet, rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
     let full_disk = rollout.failures.iter().find(|(_, it)| StoredReason(&it.reason).is_full_disk());
     if let Some(((host, _), release)) = full_disk.zip(rollout.target.as_ref()) {
         return format!(
@@ -206,7 +213,14 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         );
     }
 
-    let remedy = image_advice::remedy(rollout);
+    let mut reasons = rollout.failures.iter().map(|(_, failure)| StoredReason(&failure.reason));
+    let listens_elsewhere = reasons.any(StoredReason::listens_elsewhere);
+    let remedy = image_advice::remedy(rollout).or_else(|| {
+        listens_elsewhere.then(|| {
+            "make the program listen on PORT, the environment variable, at the address 0.0.0.0"
+                .into()
+        })
+    });
     let fix = match &remedy {
         Some(remedy) => format!("{remedy}. Then push again; this release is quarantined"),
         None => "fix the release and push it again; this one is quarantined".to_owned(),
@@ -214,9 +228,12 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
     let timed_out = |(_, failure): &(_, Failure)| {
         failure.phase == PhaseKind::Probing && StoredReason(&failure.reason).is_missed_deadline()
     };
+    // A program that listens on other ports may still be starting, but not one that has its own.
+    let is_wrong_address =
+        |(_, failure): &(_, Failure)| StoredReason(&failure.reason).has_wrong_address();
     let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
     let lift = format!(
-        "`deployinator quarantine release {release} --service {} --reason WHY`",
+        "`deployinator quarantine lift {release} --service {} --reason WHY`",
         rollout.service
     );
     // `migration retry` needs fleet level 4, and only rollouts from that level on have an `intent`.
@@ -225,10 +242,14 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
     let may_retry = rollout.intent.is_some()
         && (*outcome == Outcome::FailedInMigration
             || (rollout.downtime.stopped && rollout.waves == 0));
-    let key = match outcome {
-        Outcome::FailedInMigration if StoredReason(why).is_missed_deadline() => "deadlines.migrate",
+    let deadlines = &fleet.services[&rollout.service].policy.deadlines;
+    let (key, deadline) = match outcome {
+        _ if rollout.failures.iter().any(is_wrong_address) => return fix,
+        Outcome::FailedInMigration if StoredReason(why).is_missed_deadline() => {
+            ("migrate", deadlines.migrate)
+        }
         _ if !rollout.service.is_system() && rollout.failures.iter().any(timed_out) => {
-            "deadlines.healthy"
+            ("healthy", deadlines.healthy)
         }
         _ if may_retry => {
             let service = &rollout.service;
@@ -242,14 +263,16 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         }
         _ => return fix,
     };
-    format!("{fix}. If it only needs more time, raise {key} with `--policy FILE`, after {lift}")
+    let minutes = (deadline.as_secs() * 2).div_ceil(60).max(MIN_LONGER_DEADLINE_MINUTES);
+    let to = Duration::from_secs(minutes * 60);
+    let set = SetPolicy::Deadline { service: rollout.service.as_str(), key, to };
+    format!("{fix}. If it only needs more time, run `{set}` and {lift}, and push it again")
 }
 
 /// The command that takes all services of a failed rollback to the push before its target.
-fn further_rollback(fleet: &Fleet, rollback: &Rollout) -> String {
+fn further_rollback(fleet: &Fleet, rollback: &Rollout) -> Rollback {
     let services = super::outcome::services(fleet, &rollback.service, rollback.id);
-    let names: Vec<_> = services.iter().map(ServiceName::as_str).collect();
-    let release = rollback.before.as_ref().filter(|it| it.services().count() == names.len());
+    let release = rollback.before.as_ref().filter(|it| it.services().count() == services.len());
     let application = release.and_then(|it| it.application()).map(|it| it.as_str());
     let application =
         application.filter(|name| fleet.services.keys().all(|it| it.as_str() != *name));
@@ -264,8 +287,5 @@ fn further_rollback(fleet: &Fleet, rollback: &Rollout) -> String {
     };
     let push = record.rollback_candidates().find(is_usable).and_then(|it| record.last_push_of(it));
     let target = push.map_or("RELEASE".into(), |it| it.id.to_string());
-    format!(
-        "deployinator rollback {} --to {target}",
-        api::application::selection(application, &names)
-    )
+    Rollback::of(&services).named(application).to(target)
 }

@@ -8,10 +8,10 @@ use model::{
     fleet::{Backup, Database, Fleet, Program, Service, Timer},
 };
 
-use crate::context::Context;
+use crate::cluster::leadership::Leadership;
 
 pub(super) fn database(
-    context: &Context,
+    leadership: &Leadership,
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,
@@ -28,7 +28,7 @@ pub(super) fn database(
         .collect();
     let due = history.unfinished.contracts.iter().filter(|due| floor.generation <= due.generation);
     let contracts =
-        [name].into_iter().chain(&partners).filter_map(|name| contract(context, fleet, name));
+        [name].into_iter().chain(&partners).filter_map(|name| contract(leadership, fleet, name));
     let database = v1::Database {
         contract: contracts.min_by_key(|contract| contract.generation),
         backups: history.backups.iter().map(|it| backup(it)).collect(),
@@ -74,12 +74,16 @@ fn backup(backup: &Backup) -> v1::DatabaseBackup {
     }
 }
 
-fn contract(context: &Context, fleet: &Fleet, name: &ServiceName) -> Option<v1::PendingContract> {
+fn contract(
+    leadership: &Leadership,
+    fleet: &Fleet,
+    name: &ServiceName,
+) -> Option<v1::PendingContract> {
     let service = fleet.services.get(name)?;
     let contract = service.contract()?;
     // Use the leader's timer. The replicated `contract.waited` lags by up to a minute, which would
     // overstate how long a rollback is still possible.
-    let waited = context.leadership.sightings().map_or(Duration::ZERO, |(sightings, now)| {
+    let waited = leadership.sightings().map_or(Duration::ZERO, |(sightings, now)| {
         sightings.elapsed(name, contract.rollout, Timer::Contract, now)
     });
     Some(v1::PendingContract {

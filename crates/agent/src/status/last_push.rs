@@ -9,17 +9,18 @@ use api::{
 use host::clock;
 use model::{
     ServiceName,
+    advice::Rollback,
     fleet::{Fleet, Outcome, RollbackObstacle, RolloutKind, Service, Timer},
     policy::OnFailure,
 };
 
-use crate::{cluster::leadership::LeaderView, context::Context};
+use crate::cluster::leadership::{LeaderView, Leadership};
 
 /// How long a push is a likely cause of a failure.
 const RECENT: Duration = Duration::from_secs(3600);
 
 pub(super) fn probation(
-    context: &Context,
+    leadership: &Leadership,
     fleet: &Fleet,
     service: &Service,
     view: Option<&LeaderView>,
@@ -38,7 +39,7 @@ pub(super) fn probation(
         return Some(status);
     }
 
-    let watched = context.leadership.update(|leader| {
+    let watched = leadership.update(|leader| {
         leader.sightings.elapsed(&push.service, push.id, Timer::Probation, clock::now())
     });
     let watched = watched.unwrap_or_default().max(probation.watched());
@@ -62,7 +63,7 @@ pub(super) fn probation(
     let mut reports = hosts.filter_map(|(_, reports)| reports.get(&push.service));
     let target = push.target.as_ref().map(|release| &release.id);
     if service.policy.probation.is_zero() {
-        status.text += ", but only failures of its other services count";
+        status.text += "; only failures of the push's other services count";
     } else if reports.any(|it| it.release.as_ref() == target && it.health.misses_hangs) {
         status.text += "; a hang goes unnoticed without an HTTP, gRPC or command probe";
     }
@@ -87,29 +88,25 @@ pub(super) fn rollback_advice(
         && service.active().is_none_or(|active| active.kind == RolloutKind::Restart)
         && (age_ms < millis(RECENT) || service.has_failed_probation(completed));
     let is_failing = hosts.iter().any(|host| {
-        host.is_failing()
-            && !host.awaits_balancer()
+        host.is_included()
+            && host.is_failing()
             && host.current.as_ref().is_some_and(|current| current.id == release)
     });
     if !is_suspect || !is_failing || service.stopped().is_some() {
         return None;
     }
 
-    let command = |services: &[ServiceName]| {
-        let names: Vec<_> = services.iter().map(ServiceName::as_str).collect();
-        format!(
-            "deployinator rollback --service {} --from {}",
-            names.join(" --service "),
-            short(release)
-        )
-    };
+    let command = |services: &[ServiceName]| Rollback::of(services).leaving(short(release));
     let way_back = match fleet.safe_rollback(push) {
         Ok((first, request)) => {
             let services: Vec<_> = [first].into_iter().chain(request.also).collect();
             let further =
                 request.to.filter(|to| service.rollback_target().is_some_and(|it| it.id != *to));
-            let to = further.map(|to| format!(" --to {}", short(to.as_str()))).unwrap_or_default();
-            format!("To go back: `{}{to}`", command(&services))
+            let mut command = command(&services);
+            if let Some(to) = further {
+                command = command.to(short(to.as_str()));
+            }
+            format!("To go back: `{command}`")
         }
         Err(RollbackObstacle::Refused(refusal)) => {
             format!("Push a fix, because a rollback would be refused: {refusal}")
@@ -121,8 +118,8 @@ pub(super) fn rollback_advice(
                 fleet.services.get(name).and_then(Service::rollback_target).is_some()
             });
             format!(
-                "Note that {risk}. Push a fix, or preview the rollback: `{} --dry-run`",
-                command(&services)
+                "Note that {risk}. Push a fix, or preview the rollback: `{}`",
+                command(&services).with("--dry-run")
             )
         }
     };

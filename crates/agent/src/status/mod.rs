@@ -3,6 +3,8 @@
 
 mod adoption;
 mod advice;
+mod balancer_refusals;
+pub(crate) mod certificates;
 pub(crate) mod channels;
 mod database;
 mod dead_sites;
@@ -11,8 +13,10 @@ mod image_advice;
 pub(crate) mod jobs;
 mod last_push;
 mod members;
+pub(crate) mod offline;
 mod old_settings;
 pub(crate) mod outcome;
+mod records;
 mod removals;
 pub(crate) mod response;
 pub(crate) mod silent_balancers;

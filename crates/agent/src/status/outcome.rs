@@ -198,17 +198,14 @@ fn quarantined(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
 /// cause.
 fn halt_reason(fleet: &Fleet, rollout: &Rollout, why: &Halt) -> String {
     let Halt::Setback { host, times: 1, reason } = why else { return why.to_string() };
-    let (error, hint) = StoredReason(reason).error_and_hint();
+    let error = StoredReason(reason).without_guess();
     let mut text = format!("the new process on {host} failed: {error}");
 
     let record = fleet.hosts.get(host).and_then(|it| it.services.get(&rollout.service));
     if record.is_some_and(|it| it.availability == Availability::In) {
         text += ". The old release still serves";
     }
-    if !hint.is_empty() {
-        text += &format!(". If the release is good, {hint}");
-    }
-    text
+    format!("{text}. {}", rollout.stop_first_advice(reason))
 }
 
 /// The last output of the backup, migration or process that halted the rollout.

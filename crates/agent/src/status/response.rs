@@ -7,17 +7,19 @@ use api::{Stale, brief, failure_to_wire, millis, v1};
 use model::{
     Fence, HostId, Release, ServiceName,
     fleet::{
-        Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Rollout,
-        Service, since,
+        Availability, Fleet, HostService, PhaseKind, Purpose, Rollout, Service, UpgradeLock, since,
     },
     host::{Health, Probe, Sighting},
     planner::{TimedHold, gate_statuses},
 };
 use tonic::Status;
 
-use super::{Source, channels::followed_channel, database::database, find_service};
+use super::{Source, channels::followed_channel, database::database, find_service, records};
 use crate::{
-    cluster::{leadership::LeaderView, link::Link},
+    cluster::{
+        leadership::{LeaderView, Leadership},
+        link::Link,
+    },
     context::Context,
     host_of,
 };
@@ -65,11 +67,22 @@ pub(crate) fn status_of(
     let dead_sites = services
         .clone()
         .filter_map(|(name, _)| super::dead_sites::notice(fleet, view.as_ref()?, name));
+    let refusals = services
+        .clone()
+        .filter_map(|(name, _)| super::balancer_refusals::notice(fleet, view.as_ref()?, name));
     let mut sites = super::sites::read(context);
     let (mut system, services): (Vec<_>, Vec<_>) = services
         .map(|(name, service)| {
             let domains = sites.remove(name).unwrap_or_default().domains;
-            service_status(context, fleet, name, service, domains, view.as_ref(), is_brief)
+            service_status(
+                &context.leadership,
+                fleet,
+                name,
+                service,
+                domains,
+                view.as_ref(),
+                is_brief,
+            )
         })
         .partition(v1::ServiceStatus::is_system);
     let (stale, stale_reason, missing) = Stale::fields(stale);
@@ -97,6 +110,8 @@ pub(crate) fn status_of(
             .flat_map(|view| profiles.notices(fleet, &view.expired))
             .chain(outages.map(|outage| outage.notice()))
             .chain(dead_sites)
+            .chain(refusals)
+            .chain(super::certificates::notices(&profiles, only, std::time::SystemTime::now()))
             .chain(wrong_releases)
             .chain(view.iter().flat_map(|view| super::members::notices(fleet, view)))
             .chain(api::secret_notices(fleet))
@@ -112,8 +127,8 @@ pub(crate) fn status_of(
     })
 }
 
-fn service_status(
-    context: &Context,
+pub(super) fn service_status(
+    leadership: &Leadership,
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,
@@ -125,17 +140,11 @@ fn service_status(
         view.iter().flat_map(|view| &view.holds).filter(|timed| timed.hold.service == *name);
     let holders =
         fleet.hosts_declaring(name).filter(|(_, host_service)| host_service.change.is_some());
-    let quarantine = service.quarantine().iter().map(|(release, why)| v1::Quarantine {
-        release: release.to_string(),
-        reason: why.reason.clone(),
-        rollout: why.rollout.map(|rollout| rollout.0),
-        git_rev: service.git_rev(release).map(Into::into),
-    });
     let with_gates = |rollout: &Rollout| {
         // Only the leader has readings of windows and alarms. Copy them only if needed: it is
         // costly in a large fleet.
         let has_gates = view.is_some() && (service.policy.is_gated() || fleet.freeze().is_some());
-        let readings = has_gates.then(|| context.leadership.sightings()).flatten();
+        let readings = has_gates.then(|| leadership.sightings()).flatten();
         let gates = readings
             .iter()
             .flat_map(|(sightings, now)| gate_statuses(fleet, sightings, *now, rollout));
@@ -159,10 +168,10 @@ fn service_status(
         active: service.active().map(with_gates),
         next: service.next().map(with_gates),
         completed: service.last_completed().cloned().map(Into::into),
-        quarantine: quarantine.collect(),
-        migrations: migrations(service),
+        quarantine: records::quarantines(fleet, name, service),
+        migrations: records::migrations(fleet, service),
         holds: holds.map(|timed| hold(fleet, timed, service, view)).collect(),
-        probation: super::last_push::probation(context, fleet, service, view),
+        probation: super::last_push::probation(leadership, fleet, service, view),
         rollback_advice: super::last_push::rollback_advice(fleet, service, &hosts),
         hosts,
         slots: Some(v1::Slots {
@@ -187,16 +196,13 @@ fn service_status(
             .last_completed()
             .and_then(|release| service.git_rev(&release.id))
             .map(Into::into),
-        database: database(context, fleet, name, service),
+        database: database(leadership, fleet, name, service),
         stopped: service.stopped().cloned().map(Into::into),
-        last_good_push: service
-            .rollouts()
-            .values()
-            .rfind(|it| {
-                it.kind == model::fleet::RolloutKind::Push
-                    && it.outcome() == Some(&model::fleet::Outcome::Completed)
-            })
-            .map_or(0, |it| it.id.0),
+        last_good_push: records::last_good_push(service).map_or(0, |push| push.0),
+        active_git_rev: service
+            .active()
+            .and_then(|active| service.git_rev(&active.target.as_ref()?.id))
+            .map(Into::into),
         channel: channel(fleet, name, service, view),
         jobs: super::jobs::list(fleet, name, service, view),
         unreported_job_hosts: service
@@ -271,20 +277,6 @@ fn granted_at_ms(fleet: &Fleet, fence: Fence) -> Option<u64> {
     fleet.events.get(at).filter(|event| event.revision == fence.revision).map(|event| event.at.0)
 }
 
-fn migrations(service: &Service) -> Vec<v1::Migration> {
-    let known = service.migrations().iter().flat_map(|(release, known)| {
-        known.states().map(move |(host, state)| (release, host, state))
-    });
-    known
-        .filter(|(_, _, state)| **state != MigrationState::Never)
-        .map(|(release, host, state)| v1::Migration {
-            release: release.to_string(),
-            host: host.map(ToString::to_string),
-            state: Some(state.clone().into()),
-        })
-        .collect()
-}
-
 fn host_status(
     fleet: &Fleet,
     (name, service): (&ServiceName, &Service),
@@ -333,7 +325,7 @@ fn host_status(
         release.clone().into()
     };
 
-    v1::HostStatus {
+    let status = v1::HostStatus {
         host: host.to_string(),
         stands_by: host_service.stands_by,
         address: record.map(|record| record.address.to_string()).unwrap_or_default(),
@@ -380,12 +372,13 @@ fn host_status(
             .and_then(|active| active.parts.get(host))
             .map_or(v1::PartState::Unspecified, |part| part.state.into())
             .into(),
-    }
+    };
+    super::balancer_refusals::apply(status, sighting)
 }
 
 fn change_status(
     fleet: &Fleet,
-    change: &Change,
+    change: &UpgradeLock,
     same_phase: Option<&Sighting>,
     report_age: Duration,
     to_wire: impl Fn(&Release) -> v1::Release,

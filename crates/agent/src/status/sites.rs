@@ -1,24 +1,15 @@
-//! The sites that `setup` has saved on this host, for display and advice.
+//! Advice about the sites that `setup` has saved on this host.
 
-use std::{collections::BTreeMap, fs};
+use std::collections::BTreeMap;
 
+use host::sites::Site;
 use model::{Release, ServiceName};
 use ports::ProbeSpec;
-use serde::Deserialize;
 
 use crate::context::Context;
 
-#[derive(Default, Deserialize)]
-pub(super) struct Site {
-    pub(super) domains: Vec<String>,
-    hold: Option<String>,
-}
-
-/// The command line replaces the file without a reload, so it is not cached. A missing or damaged
-/// file is not an error.
 pub(super) fn read(context: &Context) -> BTreeMap<ServiceName, Site> {
-    let json = fs::read(context.state.path().join("sites.json")).unwrap_or_default();
-    serde_json::from_slice(&json).unwrap_or_default()
+    host::sites::read(context.state.path())
 }
 
 /// Advises a hold for an exclusive service, unless it has a longer one. The proposed time

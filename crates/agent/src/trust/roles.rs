@@ -1,6 +1,6 @@
 //! Maps identities to names and roles, using this host's configuration.
 
-use std::{collections::BTreeSet, fmt::Write as _};
+use std::collections::BTreeSet;
 
 use config::Settings;
 use model::{
@@ -9,6 +9,7 @@ use model::{
     key::{Owner, Verified},
     time::WallTime,
 };
+use ports::format::hex;
 use sha2::{Digest as _, Sha256};
 use tls::{Identity, Kind};
 
@@ -156,8 +157,5 @@ pub(crate) fn digest(settings: &Settings) -> String {
     let digest = Sha256::digest(
         entries.chain(lifetimes).chain(closed).collect::<serde_json::Value>().to_string(),
     );
-    digest[..8].iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex(&digest[..8])
 }

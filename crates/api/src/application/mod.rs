@@ -3,12 +3,14 @@
 //! The fleet stores only services and their rollouts. These views are derived from a status and
 //! from histories, so they also work with older agents.
 
+mod names;
 mod push;
 mod verdict;
 
 use model::fleet::Provenance;
 
 pub use self::{
+    names::Names,
     push::{Push, PushStep},
     verdict::{Oddity, Problem},
 };
@@ -49,6 +51,26 @@ impl StatusResponse {
     #[must_use]
     pub fn application_of(&self, service: &str) -> Option<Application<'_>> {
         self.applications().into_iter().find(|it| it.service_names().contains(&service))
+    }
+
+    /// The service, and those of its application or database that a rollback of it must move too.
+    #[must_use]
+    pub fn rollback_group<'a>(&'a self, service: &'a ServiceStatus) -> Vec<&'a str> {
+        let name = service.service.as_str();
+        let mut group = self.application_of(name).map_or(vec![name], |it| it.service_names());
+        for partner in service.database.iter().flat_map(|it| &it.partners) {
+            if !group.contains(&partner.as_str()) {
+                group.push(partner);
+            }
+        }
+
+        let moves = |other: &ServiceStatus| {
+            other.release_id() == service.release_id()
+                && other.rollback_target.is_some()
+                && !other.hosts.is_empty()
+        };
+        group.retain(|it| *it == name || self.service(it).is_some_and(moves));
+        group
     }
 }
 
@@ -119,14 +141,4 @@ pub fn short_commit(git_rev: &str) -> Option<String> {
     }
     let is_hash = Provenance::describe_revision(git_rev) != git_rev;
     Some(if is_hash { &git_rev[..COMMIT_DIGITS] } else { git_rev }.to_owned())
-}
-
-/// The arguments with which `rollback` selects these services. `application` must mean exactly them.
-#[must_use]
-pub fn selection(application: Option<&str>, services: &[&str]) -> String {
-    match (application, services) {
-        (_, [only]) => (*only).to_owned(),
-        (Some(name), _) => name.to_owned(),
-        (None, _) => format!("--service {}", services.join(" --service ")),
-    }
 }

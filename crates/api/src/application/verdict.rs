@@ -2,14 +2,20 @@
 
 use std::{collections::BTreeSet, fmt};
 
+use model::advice::Rollback;
+
 use super::Application;
 use crate::{
     format::{join_truncated, short},
-    v1::{Availability, HostPhase, HostStatus, JobStatus, Release, ServiceStatus, StatusResponse},
+    v1::{
+        Availability, HostPhase, HostStatus, JobStatus, Quarantine, Release, ServiceStatus,
+        StatusResponse,
+    },
     view::State,
 };
 
 const MAX_LISTED_NAMES: usize = 3;
+const FAILED_PUSH: &str = "a failed push of";
 
 /// One kind of problem, with the hosts, services or applications that have it.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,14 +24,24 @@ pub struct Problem {
     names: BTreeSet<String>,
 }
 
+impl Problem {
+    /// The problem as a title.
+    #[must_use]
+    pub fn headline(&self) -> String {
+        match self.label {
+            FAILED_PUSH => format!("the last push of {} failed", self.names()),
+            _ => self.to_string(),
+        }
+    }
+
+    fn names(&self) -> String {
+        join_truncated(&Vec::from_iter(&self.names), MAX_LISTED_NAMES)
+    }
+}
+
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} {}",
-            self.label,
-            join_truncated(&Vec::from_iter(&self.names), MAX_LISTED_NAMES)
-        )
+        write!(f, "{} {}", self.label, self.names())
     }
 }
 
@@ -53,14 +69,14 @@ impl StatusResponse {
         let split = applications.iter().filter(|it| it.lagging_service().is_some());
         let alarming = self.notices.iter().filter(|it| it.is_alarming());
         let all = [
-            ("cannot reach", self.hosts_where(HostStatus::is_only_unreachable)),
+            ("cannot reach", self.unreachable_hosts().into_iter().map(str::to_owned).collect()),
             (
                 "problems in",
                 self.with_system().filter(|it| self.has_problem(it)).map(name).collect(),
             ),
             ("problems on", alarming.flat_map(|it| it.hosts.clone()).collect()),
             (
-                "a failed push of",
+                FAILED_PUSH,
                 failed.map(|it| it.application_name().unwrap_or(&it.service).to_owned()).collect(),
             ),
             ("different pushes in", split.map(Application::title).collect()),
@@ -168,22 +184,18 @@ impl<'a> Application<'a> {
             return Some(Oddity { text, command: "deployinator push RELEASE --wait".into() });
         }
 
-        let names: Vec<_> = all.iter().map(|it| it.service.as_str()).collect();
+        let names = all.iter().map(|it| &it.service);
         let name =
             self.name.filter(|it| status.service(it).is_none() && all.len() == self.services.len());
         Some(Oddity {
             text: format!("{text}, push, or go back"),
-            command: format!(
-                "deployinator rollback {} --to {}",
-                super::selection(name, &names),
-                short(oldest.release_id())
-            ),
+            command: Rollback::of(names).named(name).to(short(oldest.release_id())).to_string(),
         })
     }
 }
 
 impl ServiceStatus {
-    fn release_id(&self) -> &str {
+    pub(super) fn release_id(&self) -> &str {
         self.completed.as_ref().map_or("", |it| &it.id)
     }
 
@@ -193,34 +205,19 @@ impl ServiceStatus {
         super::short_commit(self.git_rev()).unwrap_or_else(|| short(self.release_id()))
     }
 
-    /// Knows only the releases of the active and the completed push.
+    /// Whether a push has completed since the release was quarantined.
     #[must_use]
-    pub fn commit_of(&self, release: &Release) -> Option<String> {
-        if self.release_id() == release.id {
-            return super::short_commit(self.git_rev());
-        }
-        let active = self.active.as_ref()?;
-        if active.target.as_ref()?.id != release.id {
-            return None;
-        }
-        super::short_commit(&active.provenance.as_ref()?.git_rev)
+    pub fn is_outdated(&self, quarantine: &Quarantine) -> bool {
+        // Agents before 0.8.0 do not set `outdated`.
+        quarantine.outdated || quarantine.rollout.is_some_and(|id| id < self.last_good_push)
     }
 
     fn has_failed_push(&self) -> bool {
-        self.quarantine.iter().any(|it| it.rollout >= Some(self.last_good_push))
+        self.quarantine.iter().any(|entry| entry.rollout.is_some() && !self.is_outdated(entry))
     }
 }
 
 impl HostStatus {
-    /// Whether a host is unreachable, and its service suffers, but no hold gives advice.
-    #[must_use]
-    pub fn is_only_unreachable(&self, service: &ServiceStatus) -> bool {
-        self.silent_ms.is_some()
-            && self.is_included()
-            && service.capacity().condition.is_alarming()
-            && !service.holds.iter().any(|hold| hold.host() == self.host)
-    }
-
     /// A new release answers before it has soaked, and only then becomes the host's current one.
     #[must_use]
     pub fn answering(&self) -> Option<&Release> {

@@ -89,6 +89,9 @@ impl ClientError {
     #[must_use]
     pub fn next(&self) -> Option<String> {
         match self {
+            Self::Refused { reason, .. } if tls::TrustError::is_expiry(reason) => {
+                Some(EXPIRED_HINT.into())
+            }
             Self::Refused { next, .. } | Self::NoQuorum { next, .. } => next.clone(),
             Self::Unreachable { .. } => Some(
                 "name a running agent with --agent or DEPLOYINATOR_AGENTS; any agent of the fleet will do. If an agent has stopped, its host has the cause: `journalctl -t deployinatord`"
@@ -103,6 +106,9 @@ impl ClientError {
         }
     }
 }
+
+const EXPIRED_HINT: &str = "in a fleet from setup, an admin renews all certificates: `deployinator ca renew`. In \
+     other fleets: `deployinator ca host HOST` or `deployinator ca person NAME`";
 
 /// The suggested next step after failed authentication.
 pub const AUTHENTICATION_HINT: &str = "authenticate with `--tls FOLDER` or `--tls aws:CLUSTER`; to create the folder: \

@@ -31,6 +31,7 @@ pub use self::{
     patience::Patience,
     runs::RunOutput,
     stream::{Events, Step, WaitNotice, Watch},
+    uploads::Download,
 };
 use self::{agents::Agents, patience::Retries};
 use crate::Texts;

@@ -18,6 +18,7 @@ impl From<Health> for v1::Health {
             crash_loop: health.crash_loop,
             serving: health.serving,
             memory_bytes: health.memory_bytes,
+            probe_warning: health.probe_warning,
             beside: health.beside.map(Into::into),
             other: health.other.map(|other| v1::OtherSide {
                 release: other.release.into(),

@@ -2,7 +2,7 @@
 
 use model::{
     HostId, ReleaseId, ServiceName,
-    advice::{Advice, Remedy},
+    advice::{Advice, Remedy, RemoveHost, Rollback},
     fleet::Verdict,
 };
 
@@ -27,8 +27,8 @@ fn command(remedy: &Remedy) -> String {
             ("system push RELEASE".to_owned(), false)
         }
         Remedy::PushFix(services) => (format!("push RELEASE{}", flags("service", services)), false),
-        Remedy::RollBack(release, service) => {
-            (format!("rollback --service {service} --to {release}"), false)
+        Remedy::RollBack(release, services) => {
+            return Rollback::of(services).to(release).to_string();
         }
         Remedy::RetryMigration(release, service) => {
             (format!("migration retry {release} --service {service}"), true)
@@ -84,7 +84,7 @@ fn command(remedy: &Remedy) -> String {
         Remedy::Exclude(host, Some(service)) => {
             (format!("hosts exclude {} --service {service}", host_name(host)), true)
         }
-        Remedy::Remove(host) => (format!("hosts remove {}", host_name(host)), true),
+        Remedy::Remove(host) => return RemoveHost(&host_name(host)).to_string(),
         Remedy::FormWithout(host) => (format!("cluster bootstrap --without {host}"), true),
     };
     let reason = if needs_reason { " --reason WHY" } else { "" };
@@ -177,7 +177,15 @@ fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remed
         Remedy::RecordRestore(backup, generation, _) => (*generation, Some(backup.0), Vec::new()),
         _ => Default::default(),
     };
+    let also = match remedy {
+        Remedy::RollBack(_, services) => {
+            let others = services.iter().filter(|other| Some(*other) != service);
+            others.map(ToString::to_string).collect()
+        }
+        _ => Vec::new(),
+    };
     Some(v1::Remedy {
+        also,
         call: call.rules().name.to_owned(),
         command: command(remedy),
         service: service.map(ToString::to_string),

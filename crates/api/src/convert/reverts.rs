@@ -2,6 +2,7 @@
 
 use model::{
     Release,
+    advice::Rollback,
     fleet::{
         MigrationState, Mutation, Operator, Request, Revert, RevertAction, RevertInput, RevertPlan,
         Rollout, Service,
@@ -192,8 +193,8 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
             }) {
                 text += &format!("; then {} moves it to {}", next.id, name(next.target.as_ref()));
                 if rollout.target.is_some() {
-                    text +=
-                        &format!("; to prevent that: `deployinator rollback {service} --to {to}`");
+                    let command = Rollback::of(next.services()).to(&to);
+                    text += &format!("; to prevent that: `{command}`");
                 }
             }
             text
@@ -211,8 +212,11 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
             } else {
                 format!(" for {}", services_of(rollout))
             };
+            let target = action.target().map(|release| &release.id);
+            let has_changed_host = input.running.iter().any(|release| Some(release) != target);
+            let effect = if has_changed_host { "rolls back to" } else { "stays on" };
             format!(
-                "this aborts {}, which is in progress{services_suffix}: {service} rolls back to {to}",
+                "this aborts {}, which is in progress{services_suffix}: {service} {effect} {to}",
                 rollout.id
             )
         }
@@ -322,9 +326,9 @@ fn already_undone(input: &RevertInput<'_>) -> Option<String> {
     let current = name(input.current());
     Some(format!(
         "already rolled back: {} to {failed} did not complete, and {service} is on {current}. This command goes back \
-         one more release. To avoid that in scripts, name the failed release: \
-         `deployinator rollback {service} --from {failed}`",
-        push.id
+         one more release. To avoid that in scripts, name the failed release: `{}`",
+        push.id,
+        Rollback::of(push.services()).leaving(&failed)
     ))
 }
 

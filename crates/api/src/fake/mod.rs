@@ -257,8 +257,18 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         response.unwrap_or_else(|| Err(unscripted())).map(Response::new)
     }
 
-    async fn history(&self, _: Request<v1::HistoryRequest>) -> RpcResult<v1::HistoryResponse> {
-        Ok(Response::new(self.script().history.clone()))
+    async fn history(
+        &self,
+        request: Request<v1::HistoryRequest>,
+    ) -> RpcResult<v1::HistoryResponse> {
+        let v1::HistoryRequest { service, limit, .. } = request.into_inner();
+        let script = self.script();
+        let mut history = script.history.clone();
+        if let Some(rollouts) = script.rollouts.get(&service) {
+            let limit = if limit == 0 { usize::MAX } else { limit as usize };
+            history.rollouts = rollouts.iter().take(limit).cloned().collect();
+        }
+        Ok(Response::new(history))
     }
 
     async fn events(&self, request: Request<v1::EventsRequest>) -> RpcResult<Self::EventsStream> {

@@ -1,6 +1,9 @@
 //! The responses that a fake agent sends, and the requests that it records.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use tonic::Status;
 
@@ -39,6 +42,8 @@ pub struct Script {
     /// Makes `Status` and `Watch` calls hang once `statuses` or `watches` is empty.
     pub silent: bool,
     pub history: v1::HistoryResponse,
+    /// The rollouts of each service, newest first. For these services, they replace those of `history`.
+    pub rollouts: BTreeMap<String, Vec<v1::Rollout>>,
     pub cluster: Option<Result<v1::ClusterShowResponse, Status>>,
     /// The backup's metadata and content.
     pub backup: Option<(v1::Backup, Vec<u8>)>,

@@ -2,13 +2,18 @@
 
 use model::{
     ServiceName,
+    advice::{RemoveHost, Rollback},
     fleet::{Obstacle, Refusal, Rejection},
 };
 
 use crate::{convert::set_schema, render_advice};
 
-/// The suggested next step for a refusal.
-pub(super) fn next_step(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
+/// The suggested next step for a refusal. A rollback in it moves all services of `group`.
+pub(super) fn next_step(
+    refusal: &Refusal,
+    service: Option<&ServiceName>,
+    group: &[ServiceName],
+) -> Option<String> {
     let service_name = service.map_or("SERVICE", ServiceName::as_str);
     Some(match refusal {
         Refusal::UnknownService { .. } => {
@@ -20,7 +25,7 @@ pub(super) fn next_step(refusal: &Refusal, service: Option<&ServiceName>) -> Opt
              differ: `deployinator status`"
                 .into()
         }
-        Refusal::Rejected(rejection) => return rejection_hint(rejection, service_name),
+        Refusal::Rejected(rejection) => return rejection_hint(rejection, service_name, group),
         Refusal::NoRollout => {
             format!("list past rollouts: `deployinator history --service {service_name}`")
         }
@@ -80,14 +85,23 @@ pub(super) fn next_step(refusal: &Refusal, service: Option<&ServiceName>) -> Opt
     })
 }
 
-fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
+fn rejection_hint(
+    rejection: &Rejection,
+    service_name: &str,
+    group: &[ServiceName],
+) -> Option<String> {
     let separately = |services: &[ServiceName]| {
         let commands: Vec<_> =
-            services.iter().map(|name| format!("`deployinator rollback {name}`")).collect();
+            services.iter().map(|name| format!("`{}`", Rollback::of([name]))).collect();
         format!("roll back each service: {}", commands.join(" and "))
     };
-    let with_target = format!("`deployinator rollback {service_name} --to RELEASE`");
+    let rollback =
+        if group.is_empty() { Rollback::of([service_name]) } else { Rollback::of(group) };
+    let with_target = format!("`{}`", rollback.clone().to("RELEASE"));
     Some(match rejection {
+        Rejection::ReleaseInUse { release, .. } => {
+            format!("roll it back, and quarantine it: `{}`", rollback.leaving(release).quarantine())
+        }
         Rejection::RollingBack { rollout } => format!(
             "wait for it: `deployinator watch {rollout} --service {service_name}`. If it is paused: `deployinator resume --service {service_name}`. If it has halted, push a fix, or choose another target: {with_target}"
         ),
@@ -117,8 +131,8 @@ fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
             "first push a release with data = \"exclusive\" or \"one-host\" in deployinator.toml".to_owned()
         }
         Rejection::DataInUse { service, host } => format!(
-            "move the current data: `deployinator data move {service} --to HOST`. If {host} is permanently gone, \
-             first remove it: `deployinator hosts remove {host} --reason WHY`"
+            "move the current data: `deployinator data move {service} --to HOST`. If {host} {}",
+            RemoveHost(host.as_str()).when_gone()
         ),
         Rejection::HostLost { host } => super::lost_host_hint(host.as_str()),
         Rejection::NoDiskAhead { .. } => {
@@ -147,9 +161,9 @@ fn rejection_hint(rejection: &Rejection, service_name: &str) -> Option<String> {
         Rejection::UnknownRelease { service, .. } => {
             format!("list past releases: `deployinator history {service}`")
         }
-        Rejection::AmbiguousQuarantine(_) => format!(
-            "name the bad release: `deployinator rollback {service_name} --from RELEASE --quarantine --reason WHY`"
-        ),
+        Rejection::AmbiguousQuarantine(_) => {
+            format!("name the bad release: `{}`", rollback.leaving("RELEASE").quarantine())
+        }
         Rejection::RollbackNeedsDowntime { .. } => {
             "choose another release with --to, or push this one".into()
         }

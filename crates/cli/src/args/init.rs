@@ -16,7 +16,7 @@ pub(crate) struct Init {
     /// application, such as `--service blog-web`.
     #[arg(long, value_name = "SERVICE", value_parser = service)]
     pub(crate) service: Option<ServiceName>,
-    /// The first service's port. By default, the one that the Dockerfile exposes, or 8080.
+    /// The first service's port. By default, the one that the project declares, or 8080.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(i64::from(FIRST_UNPRIVILEGED_PORT)..))]
     pub(crate) port: Option<u16>,
     /// Print the JSON Schema of deployinator.toml, for editors, and write no file.

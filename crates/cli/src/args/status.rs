@@ -11,8 +11,9 @@ pub(crate) struct Status {
     /// Like `--details`, but list every host and job, even in a large fleet.
     #[arg(long)]
     pub(crate) all: bool,
-    /// Exit with 1 if a service or site is down or degraded, or a host has a wrong release, an
-    /// outdated log or a full disk.
+    /// Exit with 1 if a service or site is down or degraded, a balancer refuses its hosts, a
+    /// certificate is about to expire, or a host has a wrong release, an outdated log, or a full
+    /// or missing disk.
     #[arg(long)]
     pub(crate) check: bool,
     /// Keep the status up to date. A pipe gets only the changes.

@@ -1,7 +1,7 @@
 //! `ban`: revokes access.
 
 use api::{Exit, Operation, v1};
-use model::{Revision, fleet::Ban};
+use model::{Revision, advice::RemoveHost, fleet::Ban};
 
 use super::{
     Context, operator,
@@ -62,7 +62,7 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     done = secrets.into_iter().fold(done, Done::line);
     Ok(match ban {
         Ban::Host(host) => done.line("its services keep running, and it keeps its locks").next(format!(
-            "shut the machine down, then remove it: `deployinator hosts remove {host} --reason WHY`"
+            "shut the machine down, then remove it: `{}`", RemoveHost(host.as_str())
         )),
         Ban::Person(_) => done.next(
             "detached commands keep running; look for them: `deployinator runs list --service SERVICE`",

@@ -127,7 +127,7 @@ fn issue(
             args.days
         ));
     }
-    if let Some(expiry) = authority.expiry().filter(|expiry| expiry.0 < until) {
+    if let Some(expiry) = authority.expiry().filter(|expiry| expiry.at < until) {
         done = done.line(format!(
             "the CA expires earlier, on {}, and so do its certificates: replace it before then",
             expiry.date()

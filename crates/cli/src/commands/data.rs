@@ -5,6 +5,7 @@ mod archive;
 pub(super) mod backup;
 mod location;
 mod migrations;
+mod outage;
 pub(super) mod recovery;
 mod relocate;
 mod restore;
@@ -21,6 +22,10 @@ use crate::{
     args::{Data, DataArgs},
     failure::Failure,
 };
+
+/// Completes the sentence that announces the stop of a save.
+const STOP_LENGTH: &str =
+    "while the host copies the data to its own disk, or, if it cannot, for the whole download";
 
 pub(super) async fn run(context: &mut Context, args: Data) -> Result<u8, Failure> {
     match args {

@@ -12,20 +12,17 @@ pub(super) async fn run(context: &mut Context, args: History) -> Result<u8, Fail
     let mut rollouts = Vec::new();
     let mut named = context.expand(args.service_arg.named.as_slice(), |_| true).await;
     named.extend(args.service_arg.service);
+    // A summary folds restarts into one row, so it needs more rollouts than it has rows.
+    let limit = if context.json || context.printer.details { args.limit } else { 0 };
     for service in context.services(named).await? {
-        let mut response = context.client.history(&service, args.limit).await?;
+        let mut response = context.client.history(&service, limit).await?;
         rollouts.append(&mut response.rollouts);
         if !history.stale {
             history = response;
         }
     }
     rollouts.sort_by_key(|rollout| Reverse(rollout.id));
-    if args.limit > 0 && !context.json && !context.printer.details {
-        // The limit applies to each service, so older pushes may lack some of their rollouts.
-        let pushes = rollouts.chunk_by(|a, b| a.id == b.id).take(args.limit as usize);
-        rollouts = pushes.flatten().cloned().collect();
-    }
     history.rollouts = rollouts;
-    context.printer.history(&history);
+    context.printer.history(&history, args.limit);
     Ok(stale_exit_code(history.stale))
 }

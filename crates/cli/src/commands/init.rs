@@ -9,8 +9,12 @@ mod healthcheck;
 mod ignore_file;
 mod mix;
 mod name;
+mod previous;
+mod probe;
 mod procfile;
 mod project;
+mod python;
+mod storage;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -23,7 +27,6 @@ use std::{
 };
 
 use api::Exit;
-use model::fleet::since;
 
 use self::project::Project;
 use super::{Context, connection, shared::confirm};
@@ -58,11 +61,10 @@ pub(super) async fn run(context: &mut Context, args: &Init) -> Result<u8, Failur
     };
     if !project.persistent.is_empty() && confirm::may_ask() && !root.join(manifest::FILE).exists() {
         project.data = data::ask(&project);
-        project.notes.retain(|note| project.data.is_none() || note != data::UNSHARED_NOTE);
     }
 
-    let level = tokio::time::timeout(FLEET_TIMEOUT, fleet_level(context)).await.ok().flatten();
-    project.has_older_fleet = level.is_some_and(|level| level < since::HEALTH_KEYS);
+    project.fleet_level =
+        tokio::time::timeout(FLEET_TIMEOUT, fleet_level(context)).await.ok().flatten();
 
     let text = template::render(&project, &name);
     let written =
@@ -82,8 +84,12 @@ pub(super) async fn run(context: &mut Context, args: &Init) -> Result<u8, Failur
         names.join(", ")
     ));
     done.details.push(format!("the application is named {name}"));
-    done.details.extend(project.notes.iter().cloned());
-    done.details.extend(ignore_file::write(&root, &project.artifact)?);
+    done.details.extend(project.all_notes());
+    done.details.extend(ignore_file::write(&root, &project)?);
+    if project.fleet_level.is_none() {
+        done.details
+            .push("no fleet answers; if you have none yet, see `deployinator setup --help`".into());
+    }
     context.printer.done(&Done { services, ..done }.next(project.next_step(&name)));
     Ok(Exit::Done.code())
 }

@@ -12,6 +12,7 @@ use model::{Revision, ServiceName, fleet::since};
 use super::{
     Context,
     shared::{
+        argument,
         confirm::Override,
         fleet_level,
         follow::{IfDown, report_and_follow},
@@ -38,8 +39,11 @@ async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure>
     let mut status = context.client.status(args.service.as_ref()).await?;
     let mut empty_message = "no migrations".to_owned();
     if let Some(input) = &args.of {
+        let in_application = argument::narrow(status.clone(), input);
         if status.services.iter().any(|service| service.service == *input) {
             status.services.retain(|service| service.service == *input);
+        } else if !in_application.services.is_empty() {
+            status = in_application;
         } else {
             let input = &context.release_id(args.service.as_ref(), input).await?;
             for service in &mut status.services {

@@ -238,7 +238,7 @@ impl PolicyFile {
             text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'));
         if is_empty {
             render::warn(&format!(
-                "the policy {source_name} is empty: every key is reset to its default"
+                "{source_name} is empty, so every key of the policy is reset to its default"
             ));
         }
         let policy = config::policy(text, &source_name).map_err(|problems| {
@@ -335,7 +335,11 @@ impl PolicyFile {
             if self.is_empty { context.options.yes } else { confirm::is_unattended() };
         let has_user = confirm::can_prompt() || (self.is_stdin && confirm::has_terminal());
         if removes_any && should_ask && (confirm::is_strict() || (has_user && !is_confirmed)) {
-            confirm::prompt("remove gates or alarms")?;
+            return confirm::prompt("remove gates or alarms");
+        }
+        let has_probation = current.iter().any(|it| it.effective_policy().probation_ms > 0);
+        if self.is_empty && has_probation && should_ask && has_user && !confirm::is_unattended() {
+            return confirm::prompt("reset the policy, and turn off the probation");
         }
         Ok(())
     }

@@ -2,9 +2,11 @@
 
 mod admission;
 mod checkout;
+mod dropped_commits;
 mod promotion;
 mod provenance;
 mod risks;
+mod schedulers;
 mod services;
 mod upload;
 
@@ -20,6 +22,7 @@ use api::{
 use model::{RolloutId, ServiceName, StageProgress};
 
 use self::{
+    dropped_commits::DroppedCommits,
     promotion::Promotion,
     upload::{Local, Upload},
 };
@@ -200,12 +203,16 @@ async fn deliver_and_push(
         provenance: provenance_to_wire(provenance),
         basis: None,
     };
+    let dropped = DroppedCommits::find(context, services, &git_rev, Path::new(&source)).await?;
     if args.dry_run {
-        let preview = context
+        let mut preview = context
             .client
             .preview_push(push)
             .await
             .map_err(|error| delivery.explain(&source, error))?;
+        let release = preview.release.as_ref();
+        preview.warnings.extend(schedulers::warnings(&context.client, services, release).await);
+        preview.warnings.extend(dropped.map(|dropped| dropped.warning));
         context.printer.preview(&preview);
         return Ok(preview.exit());
     }
@@ -213,10 +220,14 @@ async fn deliver_and_push(
     let mut confirmed = admission::confirm_naming(&context.client, services, &push).await?;
     confirmed.extend(risks::confirm_data(context, current, &push, Path::new(&source)).await?);
     risks::confirm_first_system(context, &services[0]).await?;
-    risks::confirm_older_commit(context, services, &git_rev, Path::new(&source)).await?;
+    if let Some(dropped) = dropped {
+        dropped.confirm().await?;
+    }
     let mut pushed =
         context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
     pushed.warnings.retain(|warning| !confirmed.contains(warning));
+    let release = pushed.release.as_ref();
+    pushed.warnings.extend(schedulers::warnings(&context.client, services, release).await);
     delivery.warn_if_different(pushed.release.as_ref());
     if let Some(release) = &pushed.release {
         context.printer.names.add(&release.id, &git_rev);

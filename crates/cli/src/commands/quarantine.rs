@@ -1,7 +1,7 @@
 //! `quarantine`: lists, blocks and allows releases.
 
 use api::{
-    Operation,
+    Exit, Operation,
     v1::{AddQuarantineRequest, Release, ReleaseQuarantineRequest, ServiceStatus},
 };
 use model::{Revision, ServiceName, fleet::Operator};
@@ -16,7 +16,7 @@ use super::{
 use crate::{
     args::{Quarantine, QuarantineAdd, QuarantineLift, ServiceFilter},
     failure::Failure,
-    render::{Done, join_truncated},
+    render::{Done, audience, join_truncated},
 };
 
 /// Maximum number of hosts to list in a message.
@@ -73,7 +73,15 @@ async fn add(
     )?;
     let found = lookup::only(&found, &args.release, &action)?;
     let release = found.id.clone();
-    let revision = request(context, &service, &release, operator(args.by.clone())).await?;
+    let result = request(context, &service, &release, operator(args.by.clone())).await;
+    // An agent before 0.8.0 suggests a rollback of only this service, and has no next step.
+    if result.as_ref().is_err_and(|it| it.exit == Exit::Rejected && it.next.is_none())
+        && let (Some(own), Ok(all)) = (service_status, context.client.status(None).await)
+    {
+        let group = all.rollback_group(own);
+        audience::set_services(&group, &group);
+    }
+    let revision = result?;
     let mut done = Done::for_service("quarantine add", service.clone(), revision)
         .line(format!("{release} of {service} is quarantined: no push, rollback or new host uses it"))
         .next(format!(

@@ -1,6 +1,6 @@
 //! `recover`: repairs a fleet from `setup` after a loss.
 
-use provision::{incomplete, join, recover, unchanged};
+use provision::{Outages, incomplete, join, recover, unchanged};
 
 use super::{
     Context, ca, data, operator,
@@ -18,20 +18,29 @@ pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8,
     let plan = recover::prepare(&mut session, &options, is_named).await.map_err(unchanged)?;
     let fleet = session.local.fleet.clone();
     if plan.steps.is_empty() {
+        let outages = match options.ssh.dry_run {
+            true => Outages::default(),
+            false => recover::await_sites(&mut session, &plan, &options).await?,
+        };
         let mut done = Done::plain("recover").line(format!("nothing to do for fleet {fleet}"));
         done.details.extend(plan.notes);
         done.details.extend(recover::open_decisions(&session).await?);
+        outages.check(&format!("the hosts of fleet {fleet} need no repair"), &done.details[1..])?;
         return context.finish(&done.next(NEXT));
     }
 
-    let mut details = vec![format!("plan for fleet {fleet}")];
-    details.extend((1..).zip(&plan.steps).map(|(number, step)| format!("{number}. {step}")));
-    if options.ssh.dry_run {
-        details.extend(plan.notes);
+    let details = plan.lines(&fleet);
+    if options.ssh.dry_run && plan.stay_down.is_empty() {
         return context
             .finish(&session::dry_run(Done { details, ..Done::plain("recover --dry-run") }));
     }
-    details.iter().chain(&plan.notes).for_each(|line| session.progress(line));
+    details.iter().for_each(|line| session.progress(line));
+    if options.ssh.dry_run {
+        let names = join(&plan.stay_down);
+        let text = format!("the real run would bring the rest back, but fail to start {names}");
+        let next = "the plan and the warnings above say why";
+        return Err(unchanged(Failure::failed(text, next)));
+    }
     let (assumption, risk) = if options.lost.is_empty() {
         ("you trust the hosts in this plan".to_owned(), "the steps above run")
     } else {
@@ -70,28 +79,35 @@ pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8,
     if let Some(backup) = &options.folder {
         let restored = data::recovery::run(context, &mut session, backup, &by, options.timeout);
         details.splice(..0, Box::pin(restored).await.map_err(incomplete)?);
+    }
+    let outages = recover::await_sites(&mut session, &plan, &options).await;
+    // Without a folder, the summary of a rebuild lists what is left to do.
+    if outages.is_ok() && (plan.has_survivors() || options.folder.is_some()) {
         details.extend(recover::open_decisions(&session).await?);
-        details.extend(options.replace_ca.then(|| {
-            format!("back up {}, which has the CA. With a new one, other people and CI need new certificates: `deployinator people add --help`", session.local.folder.display())
-        }));
-    } else {
-        details.extend(plan.notes);
+    }
+    details.extend(plan.notes);
+    if options.folder.is_some() && options.replace_ca {
+        details.push(format!("back up {}, which has the CA. With a new one, other people and CI need new certificates: `deployinator people add --help`", session.local.folder.display()));
     }
     if let Some(new_ca) = &plan.new_ca {
         details.extend(ca::locked_out(new_ca));
         details.push(format!("back up {}, and keep it secret", session.local.folder.display()));
     }
+    // A second run would not repeat what this one has done, such as the new CA.
+    let outages = outages.map_err(|failure| Failure {
+        text: [std::slice::from_ref(&failure.text), &details[1..]].concat().join("\n  "),
+        ..failure
+    })?;
+    outages.check(&format!("fleet {fleet} is recovered"), &details[1..])?;
     context.finish(&Done { details, ..Done::plain("recover") }.next(NEXT))
 }
 
 /// Checks the backup, if it is a folder. On a new machine, it also names the fleet.
 fn open_folder(context: &mut Context, options: &mut recover::Options) -> Result<(), Failure> {
-    let Some(path) = options.from.as_mut().filter(|it| it.is_dir()) else { return Ok(()) };
-    let backup = data::recovery::open(path)?;
-    path.push(provision::backup::STATE_FILE);
+    data::recovery::open(options)?;
+    let Some(backup) = &options.folder else { return Ok(()) };
     if context.options.fleet.is_none() && connection::saved_fleets()?.default_name()?.is_none() {
         context.options.fleet = Some(backup.index.fleet.to_string());
     }
-    options.folder = Some(backup.into());
     Ok(())
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use api::{
     Operation,
-    v1::{Release, ServiceStatus, SetSchemaRequest},
+    v1::{Release, ServiceStatus, SetSchemaRequest, StatusResponse},
 };
-use model::fleet::since;
+use model::{advice::Rollback, fleet::since};
 
 use super::{
     Context, into_service,
@@ -63,8 +63,9 @@ async fn set(context: &mut Context, mut args: SchemaSet) -> Result<u8, Failure> 
             && !after.stale
             && database_services.contains(&it.service)
     });
-    let steps: Vec<String> =
-        steps.filter_map(|after| next_step(after, &current, args.backup.is_some())).collect();
+    let mut steps: Vec<String> =
+        steps.filter_map(|it| next_step(&after, it, &current, args.backup.is_some())).collect();
+    steps.dedup();
     let is_unproven = current
         .database
         .iter()
@@ -98,6 +99,7 @@ fn database_services(current: &ServiceStatus) -> Vec<String> {
 /// The command that brings a service back on the restored database. `before` is the named service's
 /// earlier state.
 fn next_step(
+    status: &StatusResponse,
     current: &ServiceStatus,
     before: &ServiceStatus,
     has_backup_id: bool,
@@ -108,7 +110,12 @@ fn next_step(
     let target =
         current.rollback_target.as_ref().filter(|target| floor(current) <= target.generation());
     let roll_back = |to: &Release| {
-        format!("roll {name} back: `deployinator rollback {name} --to {} --wait`", to.id)
+        let group = status.rollback_group(current);
+        format!(
+            "roll {} back: `{}`",
+            group.join(", "),
+            Rollback::of(&group).to(&to.id).with("--wait")
+        )
     };
     if current.active.is_none() && current.is_ahead_of_database() {
         let push = || {

@@ -2,6 +2,7 @@
 
 mod copies;
 mod dotenv;
+mod failed_push;
 mod grants;
 mod input;
 mod remainders;
@@ -144,6 +145,7 @@ async fn set(
         Failure::rejected(format!("{verb}: {problem}"), "nothing was changed; correct the input")
     })?;
     change.request.set = values.iter().map(|it| it.name.clone()).collect();
+    warn_of_manifest_variables(&change.services, &change.request.set);
     grants::offer_future_hosts(context, &change.services, change.request.by.clone()).await?;
     for service in &change.services {
         let state = grants::grant_first_hosts(context, service, change.request.by.clone()).await?;
@@ -164,7 +166,31 @@ async fn set(
             change.short_of_copies.push(service.clone());
         }
     }
-    change.submit(context, Some(&wait)).await
+    let services = change.services.clone();
+    let code = change.submit(context, Some(&wait)).await?;
+    if code == Exit::Done.code() {
+        failed_push::advise(context, &services).await;
+    }
+    Ok(code)
+}
+
+/// Names the variables of `./deployinator.toml` that these secrets override. The fleet does not
+/// store a manifest's variables, so elsewhere only the next push can tell.
+fn warn_of_manifest_variables(services: &[ServiceName], names: &[String]) {
+    let root = Path::new(".");
+    let Ok(project) = manifest::read(root, None) else { return };
+    let defined = application::defined_in(root).unwrap_or_default();
+    for service in services.iter().filter(|service| defined.contains(service)) {
+        let variables = project.environment("", Some(service));
+        let overridden = Vec::from_iter(names.iter().filter(|name| variables.contains_key(*name)));
+        if !overridden.is_empty() {
+            render::warn(&format!(
+                "{} also sets {} for {service}, but a secret wins over that file. Set each variable in only one place",
+                manifest::FILE,
+                secrets::list(overridden)
+            ));
+        }
+    }
 }
 
 async fn unset(

@@ -1,8 +1,7 @@
 //! `setup`: installs or extends a fleet over SSH, through the `provision` crate.
 
-use std::{collections::BTreeMap, path::Path};
+use std::path::Path;
 
-use model::ServiceName;
 use provision::{FleetFile, Summary, options::Setup};
 
 use super::{Context, shared::session};
@@ -22,7 +21,7 @@ pub(super) async fn run(context: &mut Context, args: &Setup) -> Result<u8, Failu
         context.options.fleet = Some(FleetFile::read(path)?.fleet.to_string());
     }
 
-    let args = &Setup { project: project().unwrap_or_default(), ..args.clone() };
+    let args = &with_project(args).unwrap_or_else(|| args.clone());
     let mut session = session::open(context, &args.ssh).await?;
     let Summary { services, details, next } = provision::setup::run(&mut session, args).await?;
     context.finish(&match args.ssh.dry_run {
@@ -31,9 +30,11 @@ pub(super) async fn run(context: &mut Context, args: &Setup) -> Result<u8, Failu
     })
 }
 
-fn project() -> Option<BTreeMap<ServiceName, Option<u16>>> {
+/// Adds the manifest of the current folder, if it has a valid one.
+fn with_project(args: &Setup) -> Option<Setup> {
     let manifest = manifest::read(Path::new("."), None).ok()?;
     let application = manifest.application().ok()??;
     let names = application.record.services.iter().map(|it| it.name.clone());
-    Some(names.zip(application.services.iter().map(|it| it.port)).collect())
+    let project = names.zip(application.services.iter().map(|it| it.port)).collect();
+    Some(Setup { project, manifest: application.record.clone(), ..args.clone() })
 }

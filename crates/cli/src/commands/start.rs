@@ -4,7 +4,7 @@ use api::{
     Operation,
     v1::{ServiceRequest, ServiceStatus},
 };
-use model::ServiceName;
+use model::{ServiceName, advice::Rollback};
 
 use super::{
     Context, operator,
@@ -25,8 +25,11 @@ pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failur
             continue;
         };
         running.extend(before.stopped.is_none().then(|| service.clone()));
-        let Some(warning) = restore_warning(before) else { continue };
-        context.printer.notice(&warning);
+        let Some(effect) = effect_after_restore(before) else { continue };
+        let rollback = Rollback::of(context.client.status(None).await?.rollback_group(before));
+        context.printer.notice(&format!(
+            "the database was restored, and this {effect}. To keep the restored schema, use `{rollback}` instead"
+        ));
         if !args.yes && (confirm::can_prompt() || confirm::is_strict()) {
             confirm::prompt(&format!("start {service}"))?;
         }
@@ -62,21 +65,13 @@ async fn start(
     Ok(0)
 }
 
-fn restore_warning(status: &ServiceStatus) -> Option<String> {
+fn effect_after_restore(status: &ServiceStatus) -> Option<String> {
     let release = status
         .completed
         .as_ref()
         .filter(|_| status.stopped.is_some() && status.active.is_none())?;
-    let effect =
-        if release.migrates && status.migrations.iter().all(|known| known.release != release.id) {
-            format!("runs the migration of {} on it again", release.id)
-        } else {
-            status
-                .is_ahead_of_database()
-                .then(|| format!("would start {}, which is newer", release.id))?
-        };
-    Some(format!(
-        "the database was restored, and this {effect}. To keep the restored schema, use `deployinator rollback {}` instead",
-        status.service
-    ))
+    if release.migrates && status.migrations.iter().all(|known| known.release != release.id) {
+        return Some(format!("runs the migration of {} on it again", release.id));
+    }
+    status.is_ahead_of_database().then(|| format!("would start {}, which is newer", release.id))
 }

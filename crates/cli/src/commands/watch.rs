@@ -38,6 +38,13 @@ pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failur
     if rollout.is_none() && release.is_none() {
         context.printer.omit_routine_events(&services);
     }
+    // The status has no commits of the releases that an earlier rollout has moved between.
+    if rollout.is_some()
+        && !context.json
+        && let Ok(history) = context.client.without_retries().history(&services[0], 0).await
+    {
+        context.printer.names.add_rollouts(history.rollouts.iter());
+    }
     if witness {
         witness::check(context, &services[0], witness).await?;
     }

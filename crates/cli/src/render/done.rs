@@ -79,7 +79,7 @@ impl Done {
             "rollback": self.rollback.map(|rollback| rollback.to_string()),
             "revision": self.revision,
             "text": self.details,
-            "next": super::advise(&self.next),
+            "next": self.next,
         })
     }
 }

@@ -19,7 +19,9 @@ pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String>
     let mut parts = vec![describe_processes(health, paint)];
     parts.extend(health.beside.map(|port| paint.faint(&format!("at port {port}"))));
     parts.extend(describe_readiness(health, paint));
-    if health.crash_loop {
+    if host.is_recovering() {
+        parts.push(paint.busy("serves again; degraded until it stays up for a minute"));
+    } else if health.crash_loop {
         parts.push(paint.bad("counts as failing until it stays up for a minute"));
     } else {
         parts.push(describe_probe(health.probe.as_ref(), paint));

@@ -10,6 +10,7 @@ use api::{
 use model::{RolloutId, fleet::Provenance};
 
 use super::{
+    dates,
     ids::short,
     live,
     paint::{Paint, columns, truncate},
@@ -18,32 +19,84 @@ use super::{
     text::{by, date},
 };
 
-pub(crate) fn history(history: &HistoryResponse, details: bool, paint: Paint) -> String {
+/// A longer series of successful restarts and changes of secrets takes one row.
+const MAX_UNFOLDED_RESTARTS: usize = 2;
+
+pub(crate) fn history(
+    history: &HistoryResponse,
+    details: bool,
+    limit: u32,
+    paint: Paint,
+) -> String {
+    let limit = if limit == 0 { usize::MAX } else { limit as usize };
     let table = match history.rollouts.first() {
         None => "no rollouts yet".to_owned(),
-        Some(first) if details || first.service == api::SYSTEM => rollouts(history, paint),
-        Some(_) => pushes(&history.rollouts, paint),
+        Some(_) if details => rollouts(&history.rollouts, usize::MAX, paint),
+        Some(first) if first.service == api::SYSTEM => rollouts(&history.rollouts, limit, paint),
+        Some(_) => pushes(&history.rollouts, limit, paint),
     };
     stale::banner(history, paint) + &table
 }
 
-/// A row for each push.
-fn pushes(all: &[Rollout], paint: Paint) -> String {
-    let mut table = Table::new(["", "started (UTC)", "result", "version", "by", "change"]);
-    for push in Push::group(all) {
-        let rollout = push.decisive();
-        // The row of the undone push already says that it was rolled back.
-        let is_undone =
-            |it: &Rollout| Some(it.id) == rollout.rollback_of && it.exit_code() != Some(0);
-        if rollout.exit_code() == Some(0) && all.iter().any(is_undone) {
-            continue;
+/// The pushes of each row, newest first. A row shows its first push, and counts the others.
+fn rows(all: &[Rollout], limit: usize) -> Vec<Vec<Push<'_>>> {
+    let pushes = Push::group(all);
+    let is_routine = |push: &Push<'_>| {
+        push.rollouts().iter().all(|rollout| {
+            rollout.kind() == RolloutKind::Restart
+                && rollout.exit_code() == Some(0)
+                && notes(rollout).is_empty()
+        })
+    };
+    let mut rows = Vec::new();
+    for series in pushes.chunk_by(|newer, older| is_routine(newer) && is_routine(older)) {
+        if series.len() > MAX_UNFOLDED_RESTARTS {
+            rows.push(series.to_vec());
+        } else {
+            rows.extend(series.iter().map(|push| vec![push.clone()]));
         }
+    }
+    rows.truncate(limit);
 
+    // The row of the undone push already says that it was rolled back.
+    let listed = rows.iter().flat_map(|row| row[0].rollouts());
+    let undone: BTreeSet<_> =
+        listed.filter(|rollout| rollout.exit_code() != Some(0)).map(|rollout| rollout.id).collect();
+    rows.retain(|row| {
+        let rollout = row[0].decisive();
+        rollout.exit_code() != Some(0) || rollout.rollback_of.is_none_or(|id| !undone.contains(&id))
+    });
+    rows
+}
+
+/// Such as "and 46 restarts and 1 change of secrets since 2026-03-01".
+fn folded_note(folded: &[Push<'_>]) -> Option<String> {
+    let since = dates::day(folded.last()?.decisive().began_ms);
+    let secrets = folded.iter().filter(|push| push.decisive().changes_secrets).count();
+    let mut counts = Vec::new();
+    for (count, one, many) in [
+        (folded.len() - secrets, "restart", "restarts"),
+        (secrets, "change of secrets", "changes of secrets"),
+    ] {
+        if count > 0 {
+            counts.push(format!("{count} {}", if count == 1 { one } else { many }));
+        }
+    }
+    Some(format!("and {} since {since}", counts.join(" and ")))
+}
+
+/// A row for each push.
+fn pushes(all: &[Rollout], limit: usize, paint: Paint) -> String {
+    let mut table = Table::new(["", "started (UTC)", "result", "version", "by", "change"]);
+    let now_ms = dates::now_ms();
+    for row in rows(all, limit) {
+        let push = &row[0];
+        let rollout = push.decisive();
         let result = push.state_of(rollout);
-        let (version, change) = version_and_change(&push, all);
+        let (version, change) = version_and_change(push, all);
         table.row([
             RolloutId(rollout.id).to_string(),
-            date(rollout.began_ms)["YYYY-".len().."YYYY-MM-DD hh:mm".len()].to_owned(),
+            dates::short_minute(rollout.began_ms, now_ms),
             painted(&result, rollout, paint),
             version,
             rollout.by.as_ref().map(Operator::attribution).unwrap_or_default(),
@@ -51,6 +104,9 @@ fn pushes(all: &[Rollout], paint: Paint) -> String {
             change.replace('`', "'"),
         ]);
 
+        if let Some(note) = folded_note(&row[1..]) {
+            table.note(&note);
+        }
         let abort = all.iter().find(|it| it.aborted && it.rollback_of == Some(rollout.id));
         if let Some(person) = abort.and_then(|it| it.by.as_ref()) {
             table.note(&format!("aborted by {}", by(person)));
@@ -105,13 +161,12 @@ fn version_and_change(push: &Push<'_>, all: &[Rollout]) -> (String, String) {
 }
 
 /// A row for each service's rollout.
-fn rollouts(history: &HistoryResponse, paint: Paint) -> String {
+fn rollouts(all: &[Rollout], limit: usize, paint: Paint) -> String {
     let mut table = Table::new(["", "started (UTC)", "kind", "release", "state", "by"]);
-    let has_several =
-        history.rollouts.iter().any(|rollout| rollout.service != history.rollouts[0].service);
-    for rollout in &history.rollouts {
+    let has_several = all.iter().any(|rollout| rollout.service != all[0].service);
+    for rollout in all.iter().take(limit) {
         let id = RolloutId(rollout.id);
-        let state = Push::of(rollout, &history.rollouts).state_of(rollout);
+        let state = Push::of(rollout, all).state_of(rollout);
         let by = rollout.by.as_ref().map(by).unwrap_or_default();
         let by = match &rollout.provenance {
             Some(provenance) => format!("{by}, from {provenance}"),
@@ -150,6 +205,9 @@ fn notes(rollout: &Rollout) -> Vec<String> {
             let person = decision.by.as_ref().map(by).unwrap_or_default();
             notes.push(format!("{} {verb} by {person}", decision.gate));
         }
+    }
+    if let Some(failure) = rollout.failures.first().filter(|_| rollout.exit_code() != Some(0)) {
+        notes.push(format!("failed on {}: {}", failure.host, failure.reason));
     }
     notes.extend(rollout.probation.iter().filter(|it| it.has_failed()).map(|it| it.text.clone()));
     notes.extend(rollout.fired_alarm.iter().map(|alarm| format!("alarm {alarm} fired")));

@@ -10,7 +10,7 @@ use api::{
 use super::{
     ids::shortened,
     paint::{truncate, wrap},
-    status::RenderOptions,
+    status::{NEEDS_ACTION, RenderOptions},
     text::{join_truncated, seconds},
 };
 use crate::hold_guide;
@@ -34,7 +34,7 @@ pub(super) fn lines(all: &[Hold], options: RenderOptions, text: &mut String) {
         }
         let needs_person = hold.waits_for_person();
         let label = if needs_person {
-            options.paint.bad("needs action:")
+            options.paint.bad(NEEDS_ACTION)
         } else {
             options.paint.busy("waiting:")
         };

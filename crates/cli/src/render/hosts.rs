@@ -89,7 +89,9 @@ pub(super) fn lines(service: &ServiceStatus, options: RenderOptions, text: &mut 
 
 /// Whether other lines say all there is to say about this host.
 fn is_ordinary(host: &HostStatus, service: &ServiceStatus) -> bool {
-    if host.change.is_none() && host.is_only_unreachable(service) {
+    let is_idle_and_silent =
+        host.change.is_none() && host.is_included() && host.silent_ms.is_some();
+    if is_idle_and_silent && service.unreachable_hosts().contains(&host.host.as_str()) {
         return true;
     }
 
@@ -211,6 +213,9 @@ pub(super) fn availability(host: &HostStatus, paint: Paint) -> String {
     }
     if host.stands_by && host.availability() != Availability::In {
         return paint.faint("standby");
+    }
+    if host.is_recovering() {
+        return paint.busy("recovering");
     }
     if host.is_crash_looping() {
         return paint.bad("crash loop");

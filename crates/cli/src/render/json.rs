@@ -20,7 +20,7 @@ use model::{RolloutId, ServiceName};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::audience::in_own_fleet;
+use super::audience::{advise_json, advise_remedies};
 
 type Object = Map<String, Value>;
 
@@ -95,11 +95,10 @@ pub(crate) fn ended(ended: &v1::Ended) -> Value {
         let outcome = ended.rollback_outcome.map(code::<v1::Outcome>);
         json!({ "rollout": RolloutId(*rollback).to_string(), "outcome": outcome })
     };
-    with_fields(
+    advise_json(with_fields(
         to_object(ended),
         [
             ("item", Some("ended".into())),
-            ("next", Some(super::advise(&ended.next).into())),
             ("outcome", Some(code::<v1::Outcome>(ended.outcome).into())),
             ("exit_code", Some(ended.exit().into())),
             ("superseded_by", rollout_name(ended.superseded_by)),
@@ -107,7 +106,7 @@ pub(crate) fn ended(ended: &v1::Ended) -> Value {
             ("rollback_outcome", None),
             ("services", to_array(&ended.services, service)),
         ],
-    )
+    ))
 }
 
 pub(crate) fn history(history: &HistoryResponse) -> Value {
@@ -167,10 +166,7 @@ fn service(service: &ServiceStatus) -> Value {
 
 pub(super) fn hold(hold: &v1::Hold) -> Value {
     let mut hold = hold.clone();
-    hold.ends_when = in_own_fleet(&hold.ends_when);
-    for remedy in &mut hold.remedies {
-        remedy.command = in_own_fleet(&format!("`{}`", remedy.command)).trim_matches('`').into();
-    }
+    advise_remedies(&mut hold);
     with_fields(
         to_object(&hold),
         [("runbook", None), ("needs_person", Some(hold.waits_for_person().into()))],
@@ -312,7 +308,7 @@ pub(super) fn recovery(
             ("replaces", non_empty(&recovery.replaces)),
             ("voters", to_array(&recovery.voters, voter)),
             ("answers", Some(responding.into())),
-            ("next", Some(next.iter().map(|it| super::advise(it)).collect())),
+            ("next", Some(next.into())),
         ],
     )
 }

@@ -5,6 +5,7 @@ mod aftermath;
 pub(crate) mod audience;
 mod cluster;
 mod database;
+mod dates;
 mod deploy;
 mod done;
 mod event_filter;
@@ -21,7 +22,6 @@ mod live;
 mod locks;
 mod logs;
 mod migrations;
-mod names;
 mod paint;
 mod policies;
 mod preview;
@@ -49,6 +49,7 @@ use std::{
 };
 
 use api::{
+    application::Names,
     format as ids,
     v1::{ClusterShowResponse, HistoryResponse, PreviewPushResponse, PushResponse, StatusResponse},
 };
@@ -56,7 +57,11 @@ use model::{HostId, RolloutId, ServiceName, output};
 use provision::saved_fleets::SavedFleet;
 use serde_json::{Value, json};
 
-use self::{audience::advise, live::Live, paint::Paint};
+use self::{
+    audience::{advise, advise_json},
+    live::Live,
+    paint::Paint,
+};
 pub(crate) use self::{
     audience::{set_fleet_name, set_fleet_options},
     database::{
@@ -89,7 +94,7 @@ pub(crate) fn format_for_stderr(line: &str) -> String {
 
 /// Shortens ids. On a terminal, also wraps lines and puts each suggested command on its own line.
 fn lay_out(text: &str, width: Option<usize>, indent: usize) -> String {
-    paint::copyable(&paint::wrap(&advise(&ids::shortened(text)), width, indent), width)
+    paint::copyable(&paint::wrap(&ids::shortened(text), width, indent), width)
 }
 
 /// Prints a warning to standard error.
@@ -120,7 +125,8 @@ pub(crate) struct Printer {
     closed: bool,
     /// Whether events name their service, as in the watch of a joint push.
     names_services: bool,
-    pub(crate) names: names::Names,
+    pub(crate) names: Names,
+    days: dates::DayHeadings,
     /// Omits progress, and prints only notices and results.
     pub(crate) is_quiet: bool,
     /// The gate holds that a watch has printed and that still apply, by service and text.
@@ -148,7 +154,8 @@ impl Printer {
             columns: logs::Columns::default(),
             closed: false,
             names_services: false,
-            names: names::Names::default(),
+            names: Names::default(),
+            days: dates::DayHeadings::default(),
             is_quiet: false,
             announced: Vec::new(),
             deploy: deploy::DeployProgress::new(),
@@ -198,7 +205,7 @@ impl Printer {
     /// Prints a result as JSON or as text.
     fn print(&mut self, json: impl FnOnce() -> Value, text: impl FnOnce(Paint) -> String) {
         let text = if self.json {
-            json().to_string()
+            advise_json(json()).to_string()
         } else {
             lay_out(&text(self.paint), live::width(), 4)
         };
@@ -213,7 +220,7 @@ impl Printer {
     }
 
     pub(crate) fn hold_help(&mut self, hold: &str, text: &str) {
-        self.print(|| json!({ "name": hold, "text": text }), |_| advise(text));
+        self.print(|| json!({ "name": hold, "text": text }), |_| text.to_owned());
     }
 
     pub(crate) fn status(&mut self, status: &StatusResponse, all: bool) {
@@ -226,9 +233,13 @@ impl Printer {
         status::RenderOptions { paint: self.paint, width: None, all, detailed: true, summary }
     }
 
-    pub(crate) fn history(&mut self, history: &HistoryResponse) {
+    /// A summary has at most `limit` rows, unless that is 0.
+    pub(crate) fn history(&mut self, history: &HistoryResponse, limit: u32) {
         let details = self.details;
-        self.print(|| json::history(history), |paint| history::history(history, details, paint));
+        self.print(
+            || json::history(history),
+            |paint| history::history(history, details, limit, paint),
+        );
     }
 
     pub(crate) fn hosts(&mut self, cluster: &ClusterShowResponse, status: &StatusResponse) {
@@ -244,9 +255,10 @@ impl Printer {
 
     /// Prints `empty_message` if there are no migrations.
     pub(crate) fn migrations(&mut self, status: &StatusResponse, empty_message: &str) {
+        let details = self.details;
         self.print(
             || json::migrations(status),
-            |paint| migrations::migrations(status, empty_message, paint),
+            |paint| migrations::migrations(status, empty_message, details, paint),
         );
     }
 
@@ -350,7 +362,7 @@ impl Printer {
         self.deploy.timeline.includes_request = !pushed.joined;
         pushed.warnings.iter().for_each(|warning| warn(warning));
         if self.json {
-            self.write(&json::rollout_started(services, pushed).to_string());
+            self.write(&advise_json(json::rollout_started(services, pushed)).to_string());
         } else {
             self.wrapped_line(&text::rollout_started(services, pushed, waits), 2);
         }

@@ -1,6 +1,9 @@
 //! Colours, wrapping and truncation of terminal text.
 
 pub(super) use api::format::GUTTER;
+
+use super::audience::advise;
+
 /// The start of a suggested command.
 const COMMAND: &str = "deployinator ";
 
@@ -80,9 +83,10 @@ pub(crate) fn truncate(text: &str, width: usize) -> String {
 }
 
 /// Wraps lines at spaces, and indents continuation lines. A suggested command or an overlong word
-/// gets its own line.
+/// gets its own line. The commands are rendered first, because that needs whole sentences.
 pub(crate) fn wrap(text: &str, width: Option<usize>, indent: usize) -> String {
-    let Some(width) = width.filter(|width| indent + 20 < *width) else { return text.to_owned() };
+    let text = advise(text);
+    let Some(width) = width.filter(|width| indent + 20 < *width) else { return text };
     text.split('\n').map(|line| wrap_line(line, width, indent)).collect::<Vec<_>>().join("\n")
 }
 

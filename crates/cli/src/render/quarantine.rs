@@ -1,13 +1,13 @@
 //! The text output of `quarantine list`.
 
-use api::v1::StatusResponse;
+use api::{application::Names, v1::StatusResponse};
 use model::RolloutId;
 
-use super::{ids::short, names::Names, paint::Paint, stale, table::Table};
+use super::{dates, paint::Paint, stale, table::Table};
 
 pub(super) fn quarantine(status: &StatusResponse, paint: Paint) -> String {
     let mut text = stale::banner(status, paint);
-    let mut table = Table::new(["service", "release", "rollout", "reason"]);
+    let mut table = Table::new(["service", "release", "rollout", "since", "reason"]);
     for service in status.with_system() {
         let mut names = Names::default();
         names.add_service(service);
@@ -17,8 +17,9 @@ pub(super) fn quarantine(status: &StatusResponse, paint: Paint) -> String {
                 .map_or_else(|| "-".to_owned(), |rollout| RolloutId(rollout).to_string());
             table.row([
                 service.service.clone(),
-                names.apply(&short(&entry.release)),
+                names.of(&entry.release),
                 rollout,
+                entry.at_ms.map_or_else(|| "-".to_owned(), dates::day),
                 entry.reason.clone(),
             ]);
         }

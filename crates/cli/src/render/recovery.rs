@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use api::v1::{Backup, ClusterRecoverResponse, RecoveredVoter};
-use model::RolloutId;
+use model::{RolloutId, advice::RemoveHost};
 
 use super::{paint::Paint, table::Table, text::date};
 
@@ -123,8 +123,8 @@ pub(super) fn next_steps(RecoveryResult { recovery, responding }: &RecoveryResul
         let lost = recovery.voters.iter().find(|voter| !voter.answers);
         if let Some(RecoveredVoter { host, .. }) = lost {
             steps.push(format!(
-                "remove each permanently lost host, or it counts as out of service: \
-                 `deployinator hosts remove {host} --reason WHY`"
+                "each lost host counts as out of service. If {host} {}",
+                RemoveHost(host).when_gone()
             ));
         }
     }

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use api::v1::{CrossedMigration, MigrationWord, RevertAction, RevertPlan};
+use api::{
+    Exit,
+    v1::{CrossedMigration, Ended, MigrationWord, RevertAction, RevertPlan},
+};
 use model::RolloutId;
 use serde_json::json;
 
@@ -41,6 +44,14 @@ impl Printer {
             "kept_secrets": plan.kept_secrets,
             "dry_run": dry_run,
         });
+        self.write(&json.to_string());
+    }
+
+    /// Prints the end of a push that a rollback has cancelled. The push has failed, but the command
+    /// has succeeded, and the line has the command's exit code.
+    pub(crate) fn json_cancelled(&mut self, ended: &Ended) {
+        let mut json = super::json::ended(ended);
+        json["exit_code"] = Exit::Done.code().into();
         self.write(&json.to_string());
     }
 

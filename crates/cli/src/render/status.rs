@@ -5,9 +5,10 @@ mod summary;
 use std::fmt::Write as _;
 
 use api::{
+    actions::Action,
     enum_label,
     v1::{
-        Channel, Downtime, HostStatus, JobStatus, MigrationWord, PartState, Rollout, RolloutKind,
+        Channel, Downtime, JobStatus, MigrationWord, PartState, Rollout, RolloutKind,
         ServiceStatus, StatusResponse,
     },
 };
@@ -15,7 +16,7 @@ use model::{RolloutId, fleet::UNPROVEN_MIGRATION};
 
 use super::{
     audience::FLEET_NAME,
-    database, gates, holds, hosts,
+    database, dates, gates, holds, hosts,
     ids::{short, shortened},
     migrations,
     paint::{Paint, wrap},
@@ -29,6 +30,9 @@ const MAX_LISTED_QUARANTINES: usize = 3;
 /// Maximum number of hosts to list per notice.
 const MAX_LISTED_HOSTS: usize = 6;
 const MAX_LISTED_DOMAINS: usize = 3;
+
+/// The label of every line that names an action.
+pub(super) const NEEDS_ACTION: &str = "needs action:";
 
 /// Options for rendering a status.
 #[derive(Debug, Clone, Copy)]
@@ -85,16 +89,13 @@ pub(super) fn header(status: &StatusResponse, options: RenderOptions) -> String 
 pub(super) fn notices(status: &StatusResponse, options: RenderOptions) -> String {
     let paint = options.paint;
     let mut text = String::new();
-    if let Some(host) = status
-        .hosts_where(api::v1::HostStatus::is_only_unreachable)
-        .first()
-        .filter(|_| options.summary)
-    {
-        let line = format!("{} {}", paint.faint("next:"), unreachable_advice(host));
+    // A summary says this once for all services.
+    let unreachable =
+        Action::for_unreachable(&status.unreachable_hosts()).filter(|_| options.summary);
+    let oddities = status.oddities().into_iter().map(|oddity| oddity.to_string());
+    for action in unreachable.map(|action| action.text).into_iter().chain(oddities) {
+        let line = format!("{} {action}", paint.bad(NEEDS_ACTION));
         let _ = writeln!(text, "{}", wrap(&line, options.width, 4));
-    }
-    for oddity in status.oddities() {
-        let _ = writeln!(text, "{}", wrap(&oddity.to_string(), options.width, 4));
     }
     for (hosts, description) in [
         (&status.plaintext, "still using plaintext"),
@@ -109,12 +110,12 @@ pub(super) fn notices(status: &StatusResponse, options: RenderOptions) -> String
     }
 
     let mut notices: Vec<_> = status.notices.iter().collect();
-    notices.sort_by_key(|notice| !notice.is_alarming());
+    notices.sort_by_key(|notice| (!notice.is_alarming(), !notice.needs_action()));
     let more = options.cut(&mut notices, |notice| notice.text.clone());
     for notice in notices {
         let line = format!(
             "{} {}: {}",
-            paint.busy("notice:"),
+            if notice.needs_action() { paint.bad(NEEDS_ACTION) } else { paint.busy("notice:") },
             join_truncated(&notice.hosts, MAX_LISTED_HOSTS),
             shortened(&notice.text)
         );
@@ -148,60 +149,12 @@ fn body(service: &ServiceStatus, options: RenderOptions) -> String {
 }
 
 pub(super) fn advice(service: &ServiceStatus, options: RenderOptions, text: &mut String) {
-    for step in next_steps(service, options) {
-        let _ = writeln!(
-            text,
-            "{}",
-            wrap(&format!("  {} {step}", options.paint.faint("next:")), options.width, 4)
-        );
+    let actions = if options.summary { service.own_actions() } else { service.actions() };
+    // The host's own line has the cause.
+    for action in actions {
+        let line = format!("  {} {}", options.paint.bad(NEEDS_ACTION), action.text);
+        let _ = writeln!(text, "{}", wrap(&line, options.width, 4));
     }
-}
-
-/// Advice for hosts that are unexpectedly out of service, unless a hold already gives advice.
-fn next_steps(service: &ServiceStatus, options: RenderOptions) -> Vec<String> {
-    let mut steps = system::next_steps(service);
-    if !service.capacity().condition.is_alarming() {
-        return steps;
-    }
-    steps.extend(service.excluded_on_quarantined().map(|HostStatus { host, .. }| {
-        format!(
-            "{host} is excluded, and serves a quarantined release. To update it: `deployinator hosts include {host} --service {}`",
-            service.service
-        )
-    }));
-    let is_held =
-        |host: &HostStatus| service.holds.iter().any(|hold| hold.host.as_ref() == Some(&host.host));
-    let hosts = service.hosts.iter().filter(|host| host.is_included());
-    let (silent, reachable): (Vec<_>, Vec<_>) =
-        hosts.filter(|host| !is_held(host)).partition(|host| host.silent_ms.is_some());
-    // A summary says this once for all services.
-    if !options.summary {
-        steps.extend(silent.first().map(|it| unreachable_advice(&it.host)));
-    }
-    let name = &service.service;
-    let (awaiting_balancer, failing): (Vec<_>, Vec<_>) = reachable
-        .into_iter()
-        .filter(|host| host.is_failing())
-        .partition(|host| host.awaits_balancer());
-    if let Some(HostStatus { host, .. }) = awaiting_balancer.first() {
-        steps.push(format!(
-            "{name} is running on {host}, but its balancer sends it no requests; see the cause above"
-        ));
-    }
-    if let Some(HostStatus { host, .. }) = failing.first() {
-        steps.push(format!(
-            "{name} is failing on {host}; read its output: `deployinator logs --service {name} --host {host}`"
-        ));
-    }
-    steps.extend(service.rollback_advice.clone());
-    steps
-}
-
-fn unreachable_advice(host: &str) -> String {
-    format!(
-        "{host} is unreachable: start the machine or its agent. If it is permanently gone, remove it: \
-         `deployinator hosts remove {host} --reason WHY`"
-    )
 }
 
 pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
@@ -393,12 +346,7 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         Some(probation) if !options.summary => line(&probation.summary()),
         _ => (),
     }
-    if service.hosts.is_empty() && !service.is_system() {
-        let name = &service.service;
-        line(&format!(
-            "no host has it in its configuration; if it is no longer needed: `deployinator remove {name}`"
-        ));
-    } else if let Some(by) = &service.stopped {
+    if let Some(by) = service.stopped.as_ref().filter(|_| !service.hosts.is_empty()) {
         line(&stopped_line(service, by));
     }
     if !options.summary {
@@ -412,10 +360,8 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     service.database.iter().flat_map(facts).for_each(|fact| line(&fact));
     job_list(service, options).iter().for_each(|fact| line(fact));
     // Hide failures that predate the last successful push.
-    let (mut quarantine, old): (Vec<_>, Vec<_>) = service
-        .quarantine
-        .iter()
-        .partition(|entry| entry.rollout.is_none_or(|rollout| service.last_good_push <= rollout));
+    let (old, mut quarantine): (Vec<_>, Vec<_>) =
+        service.quarantine.iter().partition(|entry| service.is_outdated(entry));
     for migration in &service.migrations {
         match migration.state_kind() {
             MigrationWord::Failed if old.iter().any(|entry| entry.release == migration.release) => {
@@ -433,10 +379,13 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
             }
         }
     }
-    quarantine.sort_by_key(|entry| std::cmp::Reverse(entry.rollout));
+    quarantine.sort_by_key(|entry| std::cmp::Reverse((entry.at_ms, entry.rollout)));
     for entry in quarantine.iter().take(MAX_LISTED_QUARANTINES) {
-        let rollout = entry.rollout.map(|id| format!(" ({})", RolloutId(id))).unwrap_or_default();
-        line(&format!("{} {}: {}{rollout}", paint.bad("quarantined"), entry.release, entry.reason));
+        let rollout = entry.rollout.map(|id| RolloutId(id).to_string());
+        let day = entry.at_ms.map(dates::day).filter(|day| *day != dates::day(dates::now_ms()));
+        let origin = rollout.into_iter().chain(day).collect::<Vec<_>>().join(", ");
+        let origin = if origin.is_empty() { origin } else { format!(" ({origin})") };
+        line(&format!("{} {}: {}{origin}", paint.bad("quarantined"), entry.release, entry.reason));
     }
     let more =
         service.quarantine.len().saturating_sub(quarantine.len().min(MAX_LISTED_QUARANTINES));
@@ -451,7 +400,8 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     {
         line(&channel_line(channel, options));
     }
-    if service.mixed {
-        line(&paint.busy("hosts run different releases; push the release that all should run"));
+    // Without a rollout, an action says this.
+    if service.mixed && service.active.is_some() {
+        line(&paint.busy("hosts run different releases"));
     }
 }

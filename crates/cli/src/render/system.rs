@@ -64,16 +64,3 @@ pub(super) fn capacity_warning(service: &ServiceStatus) -> Option<String> {
         false => capacity.to_string(),
     })
 }
-
-/// Advice for damaged and drifted hosts.
-pub(super) fn next_steps(service: &ServiceStatus) -> Vec<String> {
-    let idle = service.hosts.iter().filter(|host| host.change.is_none() && host.excluded.is_none());
-    let mut systems = idle.filter_map(|host| Some((&host.host, host.system.as_ref()?)));
-    let damaged = systems.clone().find(|(_, it)| it.damaged).map(|(host, _)| {
-        format!("{host} could not undo a failed release: read `journalctl -t deployinator-guard` there, and push a working system")
-    });
-    let drifted = systems.find(|(_, it)| it.drifted).map(|(host, _)| {
-        format!("{host} was changed by hand, and the next push replaces that: add the change to your configuration")
-    });
-    damaged.into_iter().chain(drifted).collect()
-}

@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, time::Instant};
 use api::v1::{Ended, Event, Gap, Outcome, StatusResponse, event::Detail};
 use model::{RolloutId, ServiceName};
 
-use super::{Printer, advise, ids, json, lay_out, live, paint, status, text};
+use super::{Printer, advise, advise_json, dates, ids, json, lay_out, live, paint, status, text};
 
 impl Printer {
     pub(crate) fn event(&mut self, event: &Event) {
         if self.json {
-            self.write(&json::event(event).to_string());
+            self.write(&advise_json(json::event(event)).to_string());
         } else if self.details || !matches!(event.detail, Some(Detail::Granted(_))) {
             let text = if self.details {
                 event.text.clone()
@@ -20,6 +20,9 @@ impl Printer {
             let sentence =
                 event.service.as_ref().map(|name| format!("{name}: ")).unwrap_or_default()
                     + &ids::shortened(&text);
+            if let Some(heading) = self.days.before(event.at_ms, dates::now_ms()) {
+                self.line(&self.paint.strong(&heading));
+            }
             let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
             self.wrapped_line(&text, text::EVENT_INDENT);
         }
@@ -61,7 +64,10 @@ impl Printer {
                     (has_rollout || hold.rollout.is_none()) && !awaits_shown_service
                 });
             }
-            let frame = status::live_view(&status, self.paint, live::width());
+            let mut frame = status::live_view(&status, self.paint, live::width());
+            if !self.details {
+                frame = self.names.apply(&frame);
+            }
             live.draw(&paint::copyable(&advise(&frame), live::width()));
         }
     }

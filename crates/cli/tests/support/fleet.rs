@@ -177,8 +177,8 @@ fn hosts() -> Vec<HostStatus> {
 pub(crate) fn service() -> ServiceStatus {
     let migration = |release: &str, kind: MigrationWord, state| Migration {
         release: release.into(),
-        host: None,
         state: Some(MigrationState { word: kind.into(), ..state }),
+        ..Migration::default()
     };
     let unknown = MigrationState {
         host: Some("h2".into()),
@@ -198,6 +198,7 @@ pub(crate) fn service() -> ServiceStatus {
         domains: Vec::new(),
         has_second_port: false,
         data_host: None,
+        active_git_rev: None,
         rollback_target: None,
         rolled_back: Vec::new(),
         git_rev: None,
@@ -206,7 +207,7 @@ pub(crate) fn service() -> ServiceStatus {
             release: "dir-0bad".into(),
             reason: "failed on h1: exited with code 3".into(),
             rollout: Some(30),
-            git_rev: None,
+            ..Quarantine::default()
         }],
         migrations: vec![
             migration("dir-1111", MigrationWord::Succeeded, MigrationState::default()),
@@ -214,7 +215,7 @@ pub(crate) fn service() -> ServiceStatus {
         ],
         holds: vec![Hold {
             name: "host_silent".into(),
-            text: "h2 is unreachable and holds a rollout lock".into(),
+            text: "h2 is unreachable and holds an upgrade lock".into(),
             ends_when: "h2 is back or terminated; or `deployinator hosts remove h2 --reason WHY`"
                 .into(),
             lasted_ms: 43_500,

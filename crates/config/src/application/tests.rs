@@ -283,3 +283,11 @@ fn health_keys_need_level_7() {
     assert!(read(&format!("{lenient}\nstatus = 200")).is_err());
     assert!(read("probe = { kind = 'tcp' }\nrestart_if_hung = '1m'").is_err());
 }
+
+#[test]
+fn visitor_needs_level_8_and_an_http_probe() {
+    let read = |probe: &str| read(&format!("[service.web]\nport = 8080\nprobe = {{ {probe} }}"));
+    let key = read("kind='http', lenient=true, visitor=true").unwrap().record.newest_key();
+    assert_eq!(key.map(|key| (key.name(), key.level)), Some(("probe.visitor", 8)));
+    assert!(read("kind = 'tcp', visitor = true").is_err());
+}

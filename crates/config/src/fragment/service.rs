@@ -55,6 +55,7 @@ pub(crate) struct ProbeFragment {
     pub(crate) path: Field<String>,
     pub(crate) status: Field<u16>,
     pub(crate) lenient: Field<bool>,
+    pub(crate) visitor: Field<bool>,
     pub(crate) headers: BTreeMap<String, String>,
     pub(crate) service: Field<String>,
     pub(crate) command: Field<Vec<String>>,
@@ -192,6 +193,7 @@ pub(crate) fn probe(mut section: Section<'_>) -> ProbeFragment {
         path: section.read("path", path),
         status: section.read("status", number(200..=599)),
         lenient: section.read("lenient", boolean),
+        visitor: section.read("visitor", boolean),
         headers: headers(&mut section),
         service: section.read("service", health_service),
         command: section.read("command", command),
@@ -217,6 +219,7 @@ fn reject_other_kinds_keys(kind: ProbeKind, fragment: &mut ProbeFragment, sectio
         (ProbeKind::Http, "http", fragment.path.present().map(|(_, location)| location)),
         (ProbeKind::Http, "http", fragment.status.present().map(|(_, location)| location)),
         (ProbeKind::Http, "http", fragment.lenient.present().map(|(_, location)| location)),
+        (ProbeKind::Http, "http", fragment.visitor.present().map(|(_, location)| location)),
         (ProbeKind::Grpc, "grpc", fragment.service.present().map(|(_, location)| location)),
         (ProbeKind::Command, "command", fragment.command.present().map(|(_, location)| location)),
     ];

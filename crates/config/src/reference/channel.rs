@@ -8,7 +8,7 @@ pub(super) fn keys() -> Vec<Key> {
             "service.NAME.channel.url",
             "`s3://BUCKET/KEY`, `https://`, `http://` or `file:/PATH`",
             "required in `channel`",
-            "The [file in which CI names the release to deploy](guide/ci.md#channels). `s3://` accepts `?region=REGION`, \
+            "The [file in which CI names the release to deploy](reference/ci.md#channels). `s3://` accepts `?region=REGION`, \
              and needs the AWS build. `http://` needs `transport.insecure`, except on loopback.",
         ),
         key(

@@ -17,13 +17,13 @@ pub(super) fn fleet() -> Vec<Key> {
             "cluster.relay_above",
             "1 to 10000",
             code(DEFAULTS.relay_above),
-            "Fleet size above which hosts report to the leader [through the voters](guide/cluster.md#large-fleets).",
+            "Fleet size above which hosts report to the leader [through the voters](reference/cluster.md#large-fleets).",
         ),
         key(
             "transport.tls",
             "path, `\"aws\"`, or a list of both",
             "none",
-            "Enables [TLS](guide/access.md#tls-without-setup). Either a folder with `ca.crt`, `tls.crt` and `tls.key`, which are reloaded \
+            "Enables [TLS](reference/access.md#tls-without-setup). Either a folder with `ca.crt`, `tls.crt` and `tls.key`, which are reloaded \
              when they change, or `\"aws\"` to authenticate by instance identity. List both while you switch from one \
              to the other.",
         ),
@@ -32,7 +32,7 @@ pub(super) fn fleet() -> Vec<Key> {
             "path",
             "none",
             "With `\"aws\"`: a CA for personal certificates that [work during an AWS \
-             outage](guide/access.md#when-aws-is-down).",
+             outage](reference/access.md#when-aws-is-down).",
         ),
         key(
             "transport.insecure",
@@ -41,7 +41,7 @@ pub(super) fn fleet() -> Vec<Key> {
             "Allow plaintext outside loopback: between agents, and for `http://` channels and \
              `store.headers`. Without this or `transport.tls`, `agent.listen`, `agent.advertise` and inventory \
              addresses must be loopback. With `transport.tls`, agents use plaintext only with hosts that have [not \
-             switched to TLS yet](guide/access.md#from-plaintext-to-tls).",
+             switched to TLS yet](reference/access.md#from-plaintext-to-tls).",
         ),
     ];
     keys.push(key(
@@ -60,7 +60,7 @@ pub(super) fn fleet() -> Vec<Key> {
     ));
     keys.extend([
         key("people.NAME.services", "list of names", "all", "Services that the role applies to. For other services and for the cluster itself, the role is `viewer`."),
-        key("people.NAME.oidc.issuer", "URL", "none", "Issuer of the [CI tokens](guide/ci.md#without-a-stored-key) that map to this name."),
+        key("people.NAME.oidc.issuer", "URL", "none", "Issuer of the [CI tokens](reference/ci.md#without-a-stored-key) that map to this name."),
         key("people.NAME.oidc.claims.CLAIM", "string", "none", "Required value of a claim. One claim must be an id, such as `repository_id`. If a token matches several \
              names, the one with the most claims wins."),
         key("people.NAME.lifetime", "1s to 12h", quoted("12h"), "With `aws` or `oidc`: how long a key is valid after each authentication. The command line then \

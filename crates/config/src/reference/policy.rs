@@ -36,7 +36,7 @@ pub(super) fn policy() -> Vec<Key> {
             "after_canary",
             "`\"rolling\"` or `\"together\"`",
             quoted("rolling"),
-            "With `\"together\"`, hosts that stay in service [change at once](guide/rollouts.md#change-hosts-together) after the canary, and in rollbacks.",
+            "With `\"together\"`, hosts that stay in service [change at once](reference/rollouts.md#change-hosts-together) after the canary, and in rollbacks.",
         ),
         key(
             "soak",

@@ -29,13 +29,13 @@ pub(super) fn keys() -> Vec<Key> {
             "service.NAME.readable_by",
             "list of service names",
             "none",
-            "Services of [other applications](guide/services.md#several-applications) that may read this one's files.",
+            "Services of [other applications](reference/services.md#several-applications) that may read this one's files.",
         ),
         key(
             "service.NAME.sources",
             "list of directories, URLs and `\"upload\"`",
             "any",
-            "[Allowed locations](guide/access.md#sources-of-releases) of the service's releases.",
+            "[Allowed locations](reference/access.md#sources-of-releases) of the service's releases.",
         ),
         key(
             "service.NAME.mounts",
@@ -61,7 +61,7 @@ pub(super) fn keys() -> Vec<Key> {
             "service.NAME.socket",
             "`\"own\"` or `\"held\"`",
             quoted("own"),
-            "With `held`, the supervisor [listens for the service](guide/services.md#socket-activation) on `address` and `port`, so \
+            "With `held`, the supervisor [listens for the service](reference/services.md#socket-activation) on `address` and `port`, so \
              clients wait during a restart. `bin/serve` gets the socket as with systemd socket activation.",
         ),
         key(
@@ -90,7 +90,7 @@ fn commands() -> Vec<Key> {
             "service.NAME.command",
             "list of strings",
             "`[\"bin/serve\"]`",
-            "[Program to start](guide/services.md#another-program), relative to the release's root, and its arguments.",
+            "[Program to start](reference/services.md#another-program), relative to the release's root, and its arguments.",
         ),
         key(
             "service.NAME.before_migrate",
@@ -108,7 +108,7 @@ fn commands() -> Vec<Key> {
             "service.NAME.jobs",
             "boolean",
             "`true`",
-            "Whether this host runs the service's [scheduled jobs](guide/jobs.md#hosts).",
+            "Whether this host runs the service's [scheduled jobs](reference/jobs.md#hosts).",
         ),
     ]
 }

@@ -8,7 +8,7 @@ pub(super) fn keys() -> Vec<Key> {
             "service.NAME.signatures.people",
             "1 to 8",
             "required in `signatures`",
-            "Number of different people who must [sign](guide/access.md#require-signatures) a release before this host runs it.",
+            "Number of different people who must [sign](reference/access.md#require-signatures) a release before this host runs it.",
         ),
         key(
             "service.NAME.signatures.signers",

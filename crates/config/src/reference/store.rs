@@ -21,7 +21,7 @@ pub(super) fn keys() -> Vec<Key> {
             "store.headers",
             "list of tables",
             "none",
-            "[Credentials for web servers](guide/releases.md#private-web-servers) that serve archives or channels.",
+            "[Credentials for web servers](reference/delivery.md#private-web-servers) that serve archives or channels.",
         ),
         key(
             "store.headers[].url",

@@ -110,7 +110,7 @@ working_directory = "/w"
 
 /// Probes that together use every probe key.
 const PROBES: [&str; 3] = [
-    r#"probe = { kind = "http", path = "/", status = 204, lenient = false, headers = { HEADER = "x" }, timeout = "1s" }"#,
+    r#"probe = { kind = "http", path = "/", status = 204, lenient = false, visitor = true, headers = { HEADER = "x" }, timeout = "1s" }"#,
     r#"probe = { kind = "grpc", service = "x" }"#,
     r#"probe = { kind = "command", command = ["/bin/true"] }"#,
 ];

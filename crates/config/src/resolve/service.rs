@@ -294,6 +294,7 @@ pub(crate) fn probe(fragment: ProbeFragment, sink: &Sink) -> Option<ProbeSpec> {
             path: path?,
             status: status?,
             lenient: fragment.lenient.or(false)?,
+            visitor: fragment.visitor.or(false)?,
             headers: fragment.headers,
             timeout: timeout?,
         },

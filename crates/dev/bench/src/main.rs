@@ -11,11 +11,9 @@
 
 mod agentlog;
 mod archive;
-mod bare_raft;
 mod beside;
 mod caddy;
 mod deploy;
-mod etcd;
 mod fixture;
 mod handoff;
 mod idle;
@@ -95,9 +93,6 @@ struct Arguments {
 /// Helper processes that the benchmarks start.
 #[derive(Debug, clap::Subcommand)]
 enum Role {
-    /// A bare Raft node, as a baseline.
-    #[command(hide = true)]
-    Node(bare_raft::node::Options),
     /// A web server, as a process that can run in another network namespace.
     #[command(hide = true)]
     Origin(origin::Options),
@@ -150,10 +145,12 @@ enum Part {
     Image,
     /// Saving and restoring a persistent folder, compared with `tar` over SSH.
     Data,
+    /// How long a save over a slow link stops its service. Needs root.
+    SaveStop,
 }
 
 impl Part {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 21] = [
         Self::Deploy,
         Self::Caddy,
         Self::Overhead,
@@ -174,6 +171,7 @@ impl Part {
         Self::Files,
         Self::Image,
         Self::Data,
+        Self::SaveStop,
     ];
 
     fn title(self) -> &'static str {
@@ -198,6 +196,7 @@ impl Part {
             Self::Files => "Releases of many files",
             Self::Image => "Container images",
             Self::Data => "Saving and restoring data",
+            Self::SaveStop => "The stop during a save",
         }
     }
 }
@@ -255,6 +254,7 @@ impl Run {
             Part::Files => spread::files::measure(self).await,
             Part::Image => spread::image::measure(self).await,
             Part::Data => spread::data::measure(self).await,
+            Part::SaveStop => spread::save_stop::measure(self).await,
         }?;
         section.load[1] = report::load();
         section.took_s = began.elapsed().as_secs_f64();
@@ -265,7 +265,6 @@ impl Run {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match &arguments.role {
-        Some(Role::Node(options)) => bare_raft::node::run(options),
         Some(Role::Origin(options)) => origin::run(options),
         Some(Role::Rounds(options)) => {
             run::with_cleanup("bench", EXIT_FAILED, deploy::rounds::run(options))

@@ -10,6 +10,7 @@ mod memory;
 mod network;
 mod payload;
 pub(crate) mod process;
+pub(crate) mod save_stop;
 mod speed;
 
 use std::process::Command;

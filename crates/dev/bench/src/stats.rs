@@ -11,10 +11,6 @@ impl Samples {
         self.0.push(sample);
     }
 
-    pub(crate) fn add(&mut self, more: Self) {
-        self.0.extend(more.0);
-    }
-
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }

@@ -10,7 +10,7 @@ use std::{
 use serde_json::Value;
 
 /// Every part, with its minimum number of figures.
-const PARTS: [(&str, usize); 20] = [
+const PARTS: [(&str, usize); 21] = [
     // Needs the Nomad of `cargo xtask bench`.
     ("deploy", 0),
     // Needs its Caddy.
@@ -37,6 +37,8 @@ const PARTS: [(&str, usize); 20] = [
     ("image", 0),
     // Needs sshd and GNU time.
     ("data", 0),
+    // Needs root.
+    ("save_stop", 0),
 ];
 
 #[test]

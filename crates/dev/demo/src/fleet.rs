@@ -25,6 +25,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep};
 
 pub use self::agent::Agent;
+pub(crate) use self::client::status_at;
 pub use crate::programs::Programs;
 use crate::{
     cloud::{self, Account},

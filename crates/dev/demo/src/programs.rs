@@ -62,8 +62,10 @@ impl Released {
     pub const FOURTH: Self = Self { version: "0.4.0", commit: "bc1453d0", level: 4 };
     /// 0.5.0, the newest release below fleet level 6.
     pub const FIFTH: Self = Self { version: "0.5.0", commit: "aaa284c1", level: 5 };
+    /// 0.6.0, the newest release below fleet level 7.
+    pub const SIXTH: Self = Self { version: "0.6.0", commit: "00653f6b", level: 6 };
     /// The newest release. The current sources may have the same fleet level.
-    pub const LAST: Self = Self { version: "0.6.0", commit: "00653f6b", level: 6 };
+    pub const LAST: Self = Self { version: "0.7.0", commit: "e3706def", level: 7 };
 
     /// The path of the release's agent. Its keeper and CLI are in the same folder.
     pub fn agent(self) -> Result<PathBuf> {

@@ -1,7 +1,13 @@
 //! The entry point for programs that start a fleet. It cleans up all child processes before
 //! returning.
 
-use std::{fmt::Display, future::Future, process::ExitCode, time::Duration};
+use std::{
+    fmt::Display,
+    future::Future,
+    io::{self, Write as _},
+    process::ExitCode,
+    time::Duration,
+};
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -28,11 +34,16 @@ pub fn with_cleanup<E: Display>(
             return ExitCode::from(failure_code);
         }
     };
-    let code = runtime.block_on(async {
+    let outcome = runtime.block_on(async {
         tokio::select! {
-            () = interrupted() => { eprintln!("\ninterrupted: stopping all processes"); EXIT_INTERRUPTED }
-            result = work => result.unwrap_or_else(|error| { eprintln!("{name}: {error:#}"); failure_code }),
+            () = interrupted() => Err((EXIT_INTERRUPTED, "\ninterrupted: stopping all processes".to_owned())),
+            result = work => result.map_err(|error| (failure_code, format!("{name}: {error:#}"))),
         }
+    });
+    let code = outcome.unwrap_or_else(|(code, message)| {
+        // After a closed terminal or pipe, `eprintln!` would panic before the cleanup.
+        let _ = writeln!(io::stderr(), "{message}");
+        code
     });
     runtime.shutdown_timeout(Duration::from_secs(2));
     reaper::terminate_all();
@@ -40,10 +51,13 @@ pub fn with_cleanup<E: Display>(
 }
 
 async fn interrupted() {
-    match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
-        (Ok(mut interrupt), Ok(mut terminate)) => {
-            tokio::select! { _ = interrupt.recv() => (), _ = terminate.recv() => () };
-        }
-        _ => std::future::pending().await,
+    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let [Ok(mut interrupt), Ok(mut terminate), Ok(mut hangup)] = kinds.map(signal) else {
+        return std::future::pending().await;
+    };
+    tokio::select! {
+        _ = interrupt.recv() => (),
+        _ = terminate.recv() => (),
+        _ = hangup.recv() => (),
     }
 }

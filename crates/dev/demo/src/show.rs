@@ -1,5 +1,11 @@
 //! `deployinator-demo`: runs real agents on loopback behind a load balancer, generates load, and
-//! follows a rollout through the public API.
+//! deploys to them.
+//!
+//! Without options, it tells the story in `story.rs`. With any option, it runs a single rollout,
+//! and narrates it from the public API's events.
+
+mod screen;
+mod story;
 
 use std::{
     io::{IsTerminal as _, Write as _},
@@ -37,9 +43,16 @@ use crate::{
 
 /// Exit code for a failure of the demo itself, regardless of the rollout's outcome.
 const EXIT_DEMO_FAILED: u8 = 70;
+const POLICY_FILE: &str = "policy.toml";
 
-/// Run a rollout on this machine, with real agents, a load balancer, traffic, and a release pushed
-/// through the public API.
+/// Try Deployinator on this machine, with real agents, a load balancer and traffic.
+///
+/// Without options, the demo takes about a minute. It shows a push, a bad release that is undone,
+/// and a rollout that outlives its leader. It exits with 0 if all went as intended.
+///
+/// With any option, it runs a single rollout, and exits with the code of that push.
+///
+/// Both exit with 70 if a request fails, or if the demo itself does.
 #[derive(Debug, Parser)]
 #[command(name = "cargo demo")]
 struct Arguments {
@@ -96,12 +109,24 @@ pub fn main() -> ExitCode {
         return service::program::main();
     }
     let arguments = Arguments::parse();
-    run::with_cleanup("demo", EXIT_DEMO_FAILED, run_demo(arguments))
+    // The directory outlives the cleanup, because the fleet's processes write to it until then.
+    let dir = match tempfile::Builder::new().prefix("deployinator-demo-").tempdir() {
+        Ok(dir) => ScratchDir::from(dir),
+        Err(error) => {
+            eprintln!("demo: create a directory for the demo: {error}");
+            return ExitCode::from(EXIT_DEMO_FAILED);
+        }
+    };
+    if std::env::args_os().len() == 1 {
+        run::with_cleanup("demo", EXIT_DEMO_FAILED, story::tell(&arguments, dir.path()))
+    } else {
+        run::with_cleanup("demo", EXIT_DEMO_FAILED, run_single_rollout(&arguments, dir.path()))
+    }
 }
 
 /// The demo's fleet, load balancer and files.
 struct Demo {
-    dir: ScratchDir,
+    dir: PathBuf,
     programs: Programs,
     balancer: LoadBalancer,
     fleet: Arc<Mutex<Fleet>>,
@@ -138,8 +163,12 @@ impl LoadBalancer {
     }
 }
 
-async fn run_demo(arguments: Arguments) -> Result<u8> {
-    let demo = set_up(&arguments).await?;
+async fn run_single_rollout(arguments: &Arguments, dir: &Path) -> Result<u8> {
+    let policy = format!(
+        "max_unavailable = {}\nsoak = \"1s\"\n\n[deadlines]\nhealthy = \"5s\"\n",
+        arguments.max_unavailable
+    );
+    let demo = set_up(arguments, dir, &policy, announce).await?;
     let first = demo.release(&Recipe::good("release-1"))?;
     let began = Instant::now();
     run_quietly(demo.push(&first).await).await.context("release 1")?;
@@ -189,12 +218,14 @@ async fn run_demo(arguments: Arguments) -> Result<u8> {
     if failed == 0 { Ok(code) } else { bail!("{failed} requests failed") }
 }
 
-async fn set_up(arguments: &Arguments) -> Result<Demo> {
-    let dir = tempfile::Builder::new()
-        .prefix("deployinator-demo-")
-        .tempdir()
-        .context("create a directory for the demo")?;
-    let service = dir.path().join(service::program::NAME);
+/// Starts the load balancer and the agents, and reports each step to `announce`.
+async fn set_up(
+    arguments: &Arguments,
+    dir: &Path,
+    policy: &str,
+    announce: fn(&str),
+) -> Result<Demo> {
+    let service = dir.join(service::program::NAME);
     let executable = std::env::current_exe().context("find this program")?;
     symlink(&executable, &service).with_context(|| format!("create {}", service.display()))?;
     let programs = Programs::with_service(service)?;
@@ -210,16 +241,15 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
         options.account = Some(cloud.account());
         LoadBalancer::Cloud(cloud)
     } else {
-        let balancer = Server::start(Options::default()).await.context("start the balancer")?;
+        let mut settings = Options::default();
+        // On a busy machine, one slow answer must not take a healthy host out of service.
+        settings.groups.health_timeout = Duration::from_secs(10);
+        let balancer = Server::start(settings).await.context("start the balancer")?;
         options.balancer = Some(balancer.admin_url());
         LoadBalancer::Local(balancer)
     };
-    let policy = format!(
-        "max_unavailable = {}\nsoak = \"1s\"\n\n[deadlines]\nhealthy = \"5s\"\n",
-        arguments.max_unavailable
-    );
-    std::fs::write(dir.path().join("policy.toml"), policy).context("write the policy")?;
-    let mut fleet = Fleet::new(dir.path(), &options, programs.clone())?;
+    std::fs::write(dir.join(POLICY_FILE), policy).context("write the policy")?;
+    let mut fleet = Fleet::new(dir, &options, programs.clone())?;
     let hosts = arguments.hosts;
     let addresses = abbreviate(&fleet.addresses());
     if let LoadBalancer::Cloud(cloud) = &load_balancer {
@@ -244,7 +274,7 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
         seconds(began.elapsed())
     ));
     Ok(Demo {
-        dir: dir.into(),
+        dir: dir.to_owned(),
         programs,
         balancer: load_balancer,
         fleet: Arc::new(Mutex::new(fleet)),
@@ -279,11 +309,19 @@ fn abbreviate(addresses: &[String]) -> String {
 
 impl Demo {
     fn migration_log(&self, release: &str) -> PathBuf {
-        self.dir.path().join(format!("{release}.migrations"))
+        self.dir.join(format!("{release}.migrations"))
+    }
+
+    fn policy_file(&self) -> PathBuf {
+        self.dir.join(POLICY_FILE)
+    }
+
+    fn releases_dir(&self) -> PathBuf {
+        self.dir.join("pushed")
     }
 
     fn release(&self, recipe: &Recipe) -> Result<PathBuf> {
-        let dir = self.dir.path().join("pushed");
+        let dir = self.releases_dir();
         releases::write(&dir, recipe, &self.programs.service, &self.migration_log(&recipe.name))
             .context("write a release")
     }
@@ -318,7 +356,7 @@ impl Demo {
             "demo",
             "--policy",
         ]);
-        command.arg(self.dir.path().join("policy.toml"));
+        command.arg(self.policy_file());
         command
     }
 
@@ -347,7 +385,11 @@ impl Demo {
             // The CLI's last paragraph has the result and its cause.
             let text = String::from_utf8_lossy(&output.stdout);
             print!("\n{}", text.split_once("\n\n").map_or(&*text, |(_, result)| result));
-            eprint!("{}", String::from_utf8_lossy(&output.stderr));
+            // The demo shortens the drain on purpose, so the warning about that is no news.
+            let errors = String::from_utf8_lossy(&output.stderr);
+            for line in errors.lines().filter(|line| !line.contains(" drains for only ")) {
+                eprintln!("{line}");
+            }
         }
         let code =
             status.code().with_context(|| format!("deployinator push was killed by {status}"))?;
@@ -379,14 +421,14 @@ impl Demo {
         println!();
         announce("the fleet keeps running until Ctrl-C. Commands to try:");
         println!("  export DEPLOYINATOR_AGENTS={agents}");
-        println!("  export DEPLOYINATOR_TLS={}", self.dir.path().join(trust::PERSON).display());
+        println!("  export DEPLOYINATOR_TLS={}", self.dir.join(trust::PERSON).display());
         println!("  {cli} status");
         println!("  {cli} history --service {SERVICE}");
         println!("  {cli} events --service {SERVICE}");
         println!("  {cli} logs --follow --service {SERVICE}");
         println!(
             "  {cli} push {} --service {SERVICE} --wait",
-            self.dir.path().join("pushed/release-1").display()
+            self.releases_dir().join("release-1").display()
         );
         println!("  {cli} rollback --service {SERVICE} --wait");
         println!("  curl http://{}/", self.balancer.address());
@@ -411,10 +453,12 @@ async fn kill(fleet: Arc<Mutex<Fleet>>, victim: Victim, has_killed: Arc<AtomicBo
     let mut guard = fleet.lock().await;
     has_killed.store(true, Ordering::Release);
     guard.kill(number)?;
-    announce(&format!(
-        "killed the agent of {}; it restarts in a second",
-        guard.agents[number].host
-    ));
+    let role = match victim {
+        Victim::Leader => "the leader",
+        Victim::Holder => "which is being updated",
+    };
+    let host = &guard.agents[number].host;
+    announce(&format!("killed the agent of {host}, {role}; it restarts in a second"));
     drop(guard);
     sleep(Duration::from_secs(1)).await;
     fleet.lock().await.start(number)

@@ -92,6 +92,7 @@ async fn with_faults(shared: &Shared, call: impl FnOnce() -> Outcome) -> Outcome
         InjectedFault::Throttle => fault(StatusCode::TOO_MANY_REQUESTS, "throttled on demand"),
         InjectedFault::Error => fault(StatusCode::INTERNAL_SERVER_ERROR, "failed on demand"),
         InjectedFault::Refuse => fault(StatusCode::FORBIDDEN, "refused on demand"),
+        InjectedFault::Missing => fault(StatusCode::NOT_FOUND, "no such target group"),
         InjectedFault::LoseAnswer => {
             call()?;
             fault(StatusCode::INTERNAL_SERVER_ERROR, "answer lost on demand")

@@ -154,6 +154,11 @@ impl Group {
         self.remove_where(|member| member.target == *target);
     }
 
+    /// Removes all targets without a drain.
+    pub(crate) fn clear(&mut self) {
+        self.remove_where(|_| true);
+    }
+
     /// Ends a drain whose deregistration delay has elapsed.
     pub(crate) fn expire(&mut self, epoch: Epoch) {
         self.remove_where(|member| member.epoch == epoch && member.phase == Phase::Draining);

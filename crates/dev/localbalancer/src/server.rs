@@ -93,6 +93,11 @@ impl Server {
         self.shared.configure(group, options);
     }
 
+    /// Removes all of a group's targets without a drain, as its deletion does.
+    pub fn remove_targets(&self, group: &str) {
+        self.shared.remove_targets(group);
+    }
+
     /// A group's registered and draining targets.
     #[must_use]
     pub fn targets(&self, group: &str) -> Vec<TargetView> {

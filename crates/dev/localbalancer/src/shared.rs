@@ -38,6 +38,7 @@ pub(crate) enum InjectedFault {
     Throttle,
     Error,
     Refuse,
+    Missing,
     LoseAnswer,
 }
 
@@ -84,6 +85,10 @@ impl Shared {
         }
     }
 
+    pub(crate) fn remove_targets(&self, group: &str) {
+        self.lock().group(group).update(Group::clear);
+    }
+
     pub(crate) fn describe(&self, group: &str, target: &Target) -> TargetView {
         self.lock()
             .groups
@@ -128,6 +133,7 @@ impl Shared {
             (&mut faults.throttle_calls, InjectedFault::Throttle),
             (&mut faults.error_calls, InjectedFault::Error),
             (&mut faults.refuse_calls, InjectedFault::Refuse),
+            (&mut faults.missing_calls, InjectedFault::Missing),
             (&mut faults.lose_answers, InjectedFault::LoseAnswer),
         ];
         let injected = counters.into_iter().find(|(remaining, _)| **remaining > 0).map_or(

@@ -134,6 +134,13 @@ fn stop_requeues_a_stuck_host() {
 }
 
 #[test]
+fn operator_finishes_a_rollback_of_a_service_that_cannot_run_twice() {
+    assert_passes(
+        "--recoveries --gates --fast --cron --replay 1201010194 --items 4,9,22,46,54,66,79",
+    );
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

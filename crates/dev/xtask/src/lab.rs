@@ -5,6 +5,9 @@
 
 mod cgroups;
 mod debian;
+pub(crate) mod debian_testing;
+mod frameworks;
+mod pinned;
 
 use std::{
     num::NonZeroUsize,
@@ -12,10 +15,10 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use self::cgroups::Cgroups;
+use self::{cgroups::Cgroups, pinned::PinnedPrograms};
 use crate::{
     build,
     metadata::Metadata,
@@ -36,10 +39,24 @@ const NIXOS_EXAMPLE: &str = "nixos_example::";
 /// Scenarios that need the programs of the last release.
 const LIFECYCLE: &str = "lifecycle::";
 /// Scenarios that need Caddy.
-const WITH_CADDY: [&str; 6] =
-    ["https::", LIFECYCLE, TUTORIAL, "images::", "cloud_hosts::", "small_fleets::"];
-/// The scenario whose hosts run Debian 13.
+const WITH_CADDY: [&str; 8] = [
+    "https::",
+    LIFECYCLE,
+    TUTORIAL,
+    "images::",
+    "cloud_hosts::",
+    "small_fleets::",
+    FRAMEWORKS,
+    BENCHMARK,
+];
+/// Scenarios that deploy the projects of real frameworks.
+const FRAMEWORKS: &str = "frameworks::";
+/// Scenarios that only measure pushes of those projects. They run only if `--only` selects them.
+const BENCHMARK: &str = "push_times::";
+/// The scenario whose hosts boot from [`CLOUD_IMAGE`].
 const TUTORIAL: &str = "tutorial::";
+/// The variable that names the root file system of those hosts. It is a Debian 13 by default.
+const CLOUD_IMAGE: &str = "LAB_CLOUD_IMAGE";
 /// The time limit of a scenario; four times that with `--full`.
 const TIME_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// The default concurrency. Scenarios mostly wait, so two cores can run three.
@@ -65,14 +82,21 @@ const UNSHARE: [&str; 11] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Area {
     Setup,
+    Frameworks,
     System,
     /// Only these scenarios need the build with AWS.
     Aws,
+    /// No step runs these.
+    Benchmark,
 }
 
 impl Area {
     fn of(scenario: &Test) -> Self {
-        if needs_caddy(scenario) || scenario.name.contains("::setup::") {
+        if scenario.name.contains(FRAMEWORKS) {
+            Self::Frameworks
+        } else if scenario.name.contains(BENCHMARK) {
+            Self::Benchmark
+        } else if needs_caddy(scenario) || scenario.name.contains("::setup::") {
             Self::Setup
         } else if scenario.name.contains("::system::") {
             Self::System
@@ -125,8 +149,12 @@ pub(crate) fn lab(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let profile = if options.optimised { "release" } else { "dev" };
     let programs = build_scenarios(shell, profile)?;
     let mut scenarios = programs::list(&programs);
-    scenarios.retain(|it| {
-        options.only.is_empty() || options.only.iter().any(|part| it.name.contains(part))
+    scenarios.retain(|scenario| {
+        if options.only.is_empty() {
+            options.list || Area::of(scenario) != Area::Benchmark
+        } else {
+            options.only.iter().any(|part| scenario.name.contains(part))
+        }
     });
     ensure!(!scenarios.is_empty(), "no scenario has {} in its name", options.only.join(" or "));
     if options.list {
@@ -139,8 +167,8 @@ pub(crate) fn lab(shell: &Shell, options: &Options) -> Result<ExitCode> {
         runner.time_limit *= 4;
         runner.environment.push(("LAB_FULL", "1".into()));
     }
-    let scenarios = (0..options.times).flat_map(|_| scenarios.iter().copied()).collect();
-    Ok(run_scenarios(shell, runner, scenarios)?.print())
+    let scenarios: Vec<Test> = (0..options.times).flat_map(|_| scenarios.iter().copied()).collect();
+    Ok(run_scenarios(shell, runner, &scenarios)?.print())
 }
 
 /// Checks for root, and ensures that the lab's tools are installed.
@@ -160,7 +188,7 @@ pub(crate) fn check(shell: &Shell, run: &Run, area: Area) -> Result<StepResult> 
     scenarios.retain(|scenario| Area::of(scenario) == area);
     println!();
     build_programs(shell, "dev", &scenarios)?;
-    run_scenarios(shell, runner(run), scenarios)
+    run_scenarios(shell, runner(run), &scenarios)
 }
 
 /// Scenarios are not retried. A scenario that times out has not yet checked its requests and
@@ -177,11 +205,13 @@ fn runner(run: &Run) -> Runner {
     }
 }
 
-fn run_scenarios(
-    shell: &Shell,
-    mut runner: Runner,
-    mut scenarios: Vec<Test>,
-) -> Result<StepResult> {
+fn run_scenarios(shell: &Shell, mut runner: Runner, scenarios: &[Test]) -> Result<StepResult> {
+    let first = scenarios.first().context("the lab has no scenario for this step")?;
+    let pinned = PinnedPrograms::of(first.program)?;
+    let mut scenarios: Vec<Test> = scenarios
+        .iter()
+        .map(|scenario| Test { program: &pinned.lab, name: scenario.name })
+        .collect();
     // Start the scenarios with Terraform or Caddy first. They take longest, and would otherwise run
     // alone at the end.
     scenarios.sort_by_key(|scenario| !(needs_terraform(scenario) || needs_caddy(scenario)));
@@ -199,9 +229,17 @@ fn run_scenarios(
         runner.environment.push(("LAB_PACKAGES", packages.into()));
         runner.environment.push(("LAB_PATH_WITH_CADDY", proxies::path_with_caddy(shell)?));
     }
-    if scenarios.iter().any(|scenario| scenario.name.contains(TUTORIAL)) {
-        let root = debian::root(shell, &Metadata::of_workspace(shell)?.target_directory)?;
-        runner.environment.push(("LAB_DEBIAN_13", root.into()));
+    let has_image = runner.environment.iter().any(|(name, _)| *name == CLOUD_IMAGE);
+    if !has_image && scenarios.iter().any(|scenario| scenario.name.contains(TUTORIAL)) {
+        let root = Metadata::of_workspace(shell)?.target_directory.join("lab-debian-13");
+        debian::ensure_root(shell, &root, &[])?;
+        runner.environment.push((CLOUD_IMAGE, root.into()));
+    }
+    let needs_frameworks =
+        |scenario| matches!(Area::of(scenario), Area::Frameworks | Area::Benchmark);
+    if scenarios.iter().any(needs_frameworks) {
+        let tools = frameworks::prepare(shell, &Metadata::of_workspace(shell)?.target_directory)?;
+        runner.environment.push(("LAB_FRAMEWORKS", tools.into()));
     }
     if scenarios.iter().any(needs_terraform) {
         runner.environment.push(("PATH", terraform::path(shell)?));

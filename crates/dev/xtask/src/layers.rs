@@ -83,7 +83,17 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "provision",
-        &["api", "atomicfile", "config", "httpclient", "model", "ports", "tls", "tomldepth"],
+        &[
+            "api",
+            "atomicfile",
+            "config",
+            "httpclient",
+            "manifest",
+            "model",
+            "ports",
+            "tls",
+            "tomldepth",
+        ],
     ),
     (
         "cli",
@@ -109,10 +119,11 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("localbalancer", &["balancerclient", "model", "ports"]),
     ("fakeaws", &["localbalancer", "ports"]),
     ("demo", &["api", "atomicfile", "fakeaws", "localbalancer", "model", "ports", "tls"]),
-    ("bench", &["api", "demo", "localbalancer", "model", "raft"]),
+    ("bench", &["api", "demo", "localbalancer", "model"]),
     (
         "tests",
         &[
+            "agent",
             "api",
             "demo",
             "fakeaws",

@@ -32,6 +32,7 @@ mod node;
 mod package;
 mod proxies;
 mod python;
+mod recording;
 mod released;
 mod scripts;
 mod setup;
@@ -86,6 +87,8 @@ enum Task {
     Nix,
     /// Build the programs of earlier releases, for the tests of upgrades.
     Released,
+    /// Run the demo, and record it as the animated image of the README.
+    RecordDemo,
     /// Check the Terraform modules, or apply their example to moto, a stand-in for AWS.
     Terraform(terraform::Options),
     /// Build a tarball, and on Linux a Debian package, with AWS support. Installs missing tools.
@@ -135,6 +138,7 @@ fn main() -> ExitCode {
         Task::Released => Shell::new(true).and_then(|shell| {
             released::build(&shell, &released::RELEASES).map(|()| ExitCode::SUCCESS)
         }),
+        Task::RecordDemo => Shell::new(true).and_then(|shell| recording::record(&shell)),
         Task::Package(options) => {
             Shell::new(true).and_then(|shell| package::package(&shell, &options))
         }

@@ -13,8 +13,11 @@ use crate::{
     metadata::Metadata,
     setup,
     shell::Shell,
-    testing::{self, Runner, Suite},
-    verify::{Run, StepResult},
+    testing::{
+        self, Runner, Suite, Test,
+        programs::{self, Program},
+    },
+    verify::{Run, StepResult, Tier},
 };
 
 /// The test targets: `real` tests single crates, and `nix` tests whole agents.
@@ -34,14 +37,31 @@ pub(crate) fn nix(shell: &Shell) -> Result<ExitCode> {
 
 /// Runs the tests as a step of `cargo verify`.
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
-    let mut build = shell.cargo(["build", "--locked", "--workspace", "--bins"]);
-    build.args(TESTS);
-    let result = testing::check_suite(shell, &Runner::new(run), Suite::Nix, vec![build])?;
+    let programs = build(shell)?;
+    let problems = testing::unbuilt_tests(shell.root(), Suite::Nix, &programs, &Tier::All)?;
+    if !problems.is_empty() {
+        return Ok(StepResult::from_problems(problems));
+    }
+    let mut tests = programs::list(&programs);
+    tests.retain(|test| !needs_s3(test));
+    let result = Runner::new(run).run(shell, tests)?;
 
     match (result, env::var_os("NIXPKGS")) {
         (StepResult::Passed { notes }, Some(tree)) => evaluate(shell, Path::new(&tree), notes),
         (result, _) => Ok(result),
     }
+}
+
+/// Builds the tests, and the programs that they start.
+pub(crate) fn build(shell: &Shell) -> Result<Vec<Program>> {
+    let mut command = shell.cargo(["build", "--locked", "--workspace", "--bins"]);
+    command.args(TESTS);
+    programs::build(shell, command)
+}
+
+/// Debian's stable Nix lacks `s3://`, so only the step `debian-testing` runs such a test.
+pub(crate) fn needs_s3(test: &Test) -> bool {
+    test.name.starts_with("s3::")
 }
 
 /// Evaluates the package, the example and the builder with a real nixpkgs, and adds their

@@ -3,7 +3,7 @@
 use std::{
     env,
     ffi::{OsStr, OsString},
-    fs,
+    fs, iter,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -24,14 +24,20 @@ pub(crate) fn prepare(
     packages: &[&str],
     path: &OsStr,
 ) -> Result<OsString> {
-    let mut folders = vec![tools.join("npm/node_modules/.bin")];
+    let path = add_to_path(shell, tools, path)?;
+    install_npm_packages(shell, &tools.join("npm"), packages, &path)?;
+    let folders = iter::once(tools.join("npm/node_modules/.bin")).chain(env::split_paths(&path));
+    env::join_paths(folders).context("add the npm packages to PATH")
+}
+
+/// Returns `path` with a recent Node.js and npm, which it installs under `tools` if necessary.
+pub(crate) fn add_to_path(shell: &Shell, tools: &Path, path: &OsStr) -> Result<OsString> {
+    let mut folders = Vec::new();
     if !has_usable_node() {
         folders.push(install_node(shell, &tools.join("node"))?);
     }
     folders.extend(env::split_paths(path));
-    let path = env::join_paths(folders).context("add Node.js to PATH")?;
-    install_npm_packages(shell, &tools.join("npm"), packages, &path)?;
-    Ok(path)
+    env::join_paths(folders).context("add Node.js to PATH")
 }
 
 fn has_usable_node() -> bool {

@@ -21,8 +21,8 @@ use crate::{
 
 /// The commits of the releases that can be upgraded, oldest first. `demo::programs::Released` finds
 /// their binaries.
-pub(crate) const RELEASES: [&str; 6] =
-    ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0", "aaa284c1", "00653f6b"];
+pub(crate) const RELEASES: [&str; 7] =
+    ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0", "aaa284c1", "00653f6b", "e3706def"];
 pub(crate) const OLDER: &[&str] = RELEASES.split_at(RELEASES.len() - 1).0;
 pub(crate) const LAST: &[&str] = RELEASES.split_at(RELEASES.len() - 1).1;
 const PROGRAMS: [&str; 3] = ["deployinatord", "deployinatord-keeper", "deployinator"];
@@ -87,7 +87,7 @@ pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
 
 /// Extracts a commit into `to` with the commit's timestamps, because Cargo treats newer files as
 /// changed.
-fn unpack(shell: &Shell, release: &str, to: &Path) -> Result<()> {
+pub(crate) fn unpack(shell: &Shell, release: &str, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| format!("create {}", to.display()))?;
     let mut archive = Command::new("git");
     archive.args(["archive", "--format=tar", release]).current_dir(shell.root());

@@ -7,6 +7,7 @@
 
 mod apply;
 mod tools;
+mod try_on_aws;
 
 use std::{
     collections::BTreeSet,
@@ -55,9 +56,10 @@ pub(crate) fn terraform(shell: &Shell, options: &Options) -> Result<ExitCode> {
     Ok(verdict.print())
 }
 
-/// Installs Terraform, the provider and Python if they are missing.
+/// Installs Terraform, the provider, the AWS CLI and Python if they are missing.
 pub(crate) fn prepare(shell: &Shell) -> Result<()> {
     Terraform::find_or_install(shell, &folder(shell)?)?;
+    crate::setup::ensure("terraform")?;
     apply::prepare(shell)
 }
 
@@ -80,6 +82,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         let mut outcomes = outcomes.collect::<Result<Vec<_>>>()?;
         outcomes.push(check_format(shell, &workspace)?);
         outcomes.extend(applied.join().expect("apply thread panicked")?);
+        outcomes.push(try_on_aws::test(shell, &workspace)?);
         Ok(verdict(&workspace, outcomes))
     })
 }

@@ -60,6 +60,11 @@ pub(crate) fn check(shell: &Shell, run: &Run, group: Group) -> Result<StepResult
         return Ok(StepResult::from_problems(problems));
     }
     tests.retain(|test| test.group() == group);
+    if let (Tier::Landing(share, changes), Group::Extended) = (run.tier, group) {
+        let numbered = tests.into_iter().enumerate();
+        let selected = numbered.filter(|(index, test)| share.has(*index) || changes.selects(test));
+        tests = selected.map(|(_, test)| test).collect();
+    }
     let run_tests = || Runner::new(run).run(shell, tests);
     // Only this group runs long enough for a background build to finish meanwhile.
     if group == Group::Extended { shell.with_scheduled_build(run_tests) } else { run_tests() }

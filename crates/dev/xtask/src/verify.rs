@@ -119,11 +119,7 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
         progress.save(&progress_file)?;
     }
     let time_limit = Duration::from_mins(options.minutes.into());
-    let is_expected = |step| {
-        (!options.landing || plan::is_required(step, &tier))
-            && plan::has_time(step, &tier, plan::BEFORE_SLOW_STEPS, time_limit)
-    };
-    if steps.iter().any(|step| step.needs_aws() && is_expected(step)) {
+    if steps.iter().any(|step| step.needs_aws()) {
         aws::compile_ahead(shell);
     }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use config::{Balancer, Definition, Inventory, Service, Settings};
-use model::{Release, ServiceName, host::Ledger};
+use model::{Release, ServiceName, advice::SetPolicy, host::Ledger};
 use ports::{ProbeSpec, supervisor::Limits};
 use supervisor::{account, limits};
 
@@ -18,6 +18,9 @@ use crate::{
     resolved::{Resolver, Runtime},
     writable::Folders,
 };
+
+/// Follows the name of a key that only an update without overlap can change.
+pub const OVERLAP_OBSTACLE: &str = "cannot change while the old release runs beside the new one";
 
 /// The details of a push that affect the checks. Checks that run later, such as before a start, use
 /// `default()`.
@@ -254,7 +257,7 @@ fn move_obstacle(
             "{key} changes, but {why}; keep the old value, or update the balancer and set service.{name}.{key} on the hosts"
         )),
         None => overlaps.then(|| {
-            format!("{key} cannot change while the old release runs beside the new one; push with a policy that has beside = false")
+            format!("{key} {OVERLAP_OBSTACLE}; first run `{}`", SetPolicy::StopFirst(name.as_str()))
         }),
     }
 }
@@ -321,8 +324,9 @@ fn folder_obstacle(
         let takeover_problem = folders.to_take_over(definition).filter(|_| runs_twice).map(|path| {
             format!(
                 "the release has another user, who cannot get the persistent folder {} while the old release runs; \
-                 push with a policy that has beside = false, and without instances_at_once",
-                path.display()
+                 first run `{}`, and remove instances_at_once",
+                path.display(),
+                SetPolicy::StopFirst(name.as_str())
             )
         });
         folders.obstacle(definition).or(takeover_problem)

@@ -25,7 +25,7 @@ const BLOCK: [u8; 4096] = [0; 4096];
 pub(crate) fn check_space(directory: &Path) -> Findings {
     let existing = nearest_existing(directory);
     let Ok(stats) = rustix::fs::statvfs(existing) else { return Findings::default() };
-    let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+    let free = atomicfile::free_bytes(&stats);
     let inodes = if stats.f_files == 0 { u64::MAX } else { stats.f_favail };
     if free >= LOW_BYTES && inodes >= LOW_INODES {
         return Findings::default();
@@ -59,8 +59,7 @@ pub(crate) fn needs_reserve(directory: &Path) -> Option<String> {
 #[must_use]
 pub fn has_room(directory: &Path, reserves: u64) -> bool {
     let Ok(stats) = rustix::fs::statvfs(directory) else { return true };
-    (stats.f_blocks == 0
-        || stats.f_bavail.saturating_mul(stats.f_frsize) >= reserves * reserve::BYTES)
+    (stats.f_blocks == 0 || atomicfile::free_bytes(&stats) >= reserves * reserve::BYTES)
         && (stats.f_files == 0 || stats.f_favail >= reserves * reserve::INODES)
 }
 

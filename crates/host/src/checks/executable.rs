@@ -10,6 +10,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use model::fleet::stored_reason::SCRIPT_INTERPRETER;
+
 use super::Findings;
 
 /// The kernel reads this many bytes to identify a file.
@@ -145,7 +147,7 @@ fn missing_interpreter(name: &str, interpreter: &str) -> String {
              {intended:?}, which is then not found; save it with LF line endings"
         ),
         None => {
-            format!("{interpreter}, the interpreter in the first line of {name}, was not found")
+            format!("{interpreter}, {SCRIPT_INTERPRETER} {name}, was not found")
         }
     }
 }

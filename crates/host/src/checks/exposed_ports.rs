@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use config::{Definition, Service, Settings};
-use model::{Release, ServiceName, host::Ledger};
+use model::{Release, ServiceName, advice::SetPolicy, host::Ledger};
 
 use super::{
     Listener,
@@ -112,7 +112,8 @@ impl Check<'_> {
             match on_port.filter_map(|it| self.holder(&with_owner(it))).max() {
                 Some((Holder::SameService, _)) if overlaps => findings.warnings.push(format!(
                     "starts {name} beside its old release, which holds the exposed port {port}, so the new one cannot \
-                     listen there. Use a Unix socket for it, or a policy with beside = false"
+                     listen there. Use a Unix socket for it, or run `{}`",
+                    SetPolicy::StopFirst(name.as_str())
                 )),
                 Some((Holder::SameService, _)) | None => (),
                 Some((Holder::OtherApplication, holder)) if self.definition.container && !is_running => {

@@ -7,6 +7,8 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
+use model::advice::SetPolicy;
+
 use super::{
     capacity::with_descendants,
     listeners::{all_listeners, open_sockets, parent},
@@ -15,6 +17,7 @@ use super::{
 /// Describes the difference if the processes `new` and their descendants listen on fewer ports than
 /// `old`.
 pub(crate) fn missing_ports(
+    service: &model::ServiceName,
     old: BTreeSet<u32>,
     new: BTreeSet<u32>,
     assigned: &[u16],
@@ -32,8 +35,9 @@ pub(crate) fn missing_ports(
     let missing: Vec<String> = old.difference(&new).map(u16::to_string).collect();
     (new.len() < old.len()).then(|| {
         format!(
-            "the old copy also listens on port {}, and the new one may depend on that (if so, a policy with beside = false stops the old one first; if not, beside_fallback = false on the hosts skips this check)",
-            missing.join(", ")
+            "the old copy also listens on port {}, and the new one may depend on that (if so, `{}` stops the old one first; if not, beside_fallback = false on the hosts skips this check)",
+            missing.join(", "),
+ SetPolicy::StopFirst(service.as_str())
         )
     })
 }

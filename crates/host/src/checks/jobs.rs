@@ -21,13 +21,8 @@ pub fn program_warnings(
         let configured =
             settings.services.get(name).filter(|it| it.allows_jobs() && !release.id.is_image())?;
         let resolver = Resolver::new(settings, name, configured);
-        let copies = [resolver.staged(release), release.source.clone().into()];
-        let root = store
-            .unstaged_root(&release.id)
-            .into_iter()
-            .chain(copies)
-            .find(|root| root.is_dir())?;
-        resolver.resolve(release, &root).ok()
+        let root = super::local_copy(store, &resolver, release);
+        if root.is_dir() { resolver.resolve(release, &root).ok() } else { None }
     };
     let Some(service) = resolve() else { return Vec::new() };
 

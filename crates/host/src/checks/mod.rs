@@ -15,6 +15,7 @@ pub mod jobs;
 mod listeners;
 pub mod open_ports;
 pub mod service;
+pub mod variables;
 
 use std::{
     fs,
@@ -25,6 +26,7 @@ use std::{
 use config::Programs;
 use manifest::is_executable;
 use model::Release;
+use model::fleet::stored_reason::INSTALL_PROGRAM;
 use ports::{fault::Chain, supervisor::Account};
 use rustix::fs::StatVfsMountFlags;
 use supervisor::{
@@ -32,7 +34,10 @@ use supervisor::{
     environment, limits,
 };
 
-use crate::resolved::{ResolveError, ResolvedService, Resolver, Runtime};
+use crate::{
+    resolved::{ResolveError, ResolvedService, Resolver, Runtime},
+    store::HostStore,
+};
 
 pub(crate) use self::{
     capacity::{outgoing_ports, second_copy_obstacle},
@@ -138,6 +143,13 @@ pub(crate) fn defined_program(root: &Path, program: &str) -> PathBuf {
     if program.contains('/') || is_executable(&in_release) { in_release } else { program.into() }
 }
 
+/// The folder with this host's copy of a release that may not be staged yet: an upload, the staged
+/// release or its source. The folder does not exist if the host has no copy.
+fn local_copy(store: &HostStore, resolver: &Resolver, release: &Release) -> PathBuf {
+    let mut copies = store.unstaged_root(&release.id).into_iter().chain([resolver.staged(release)]);
+    copies.find(|root| root.is_dir()).unwrap_or_else(|| release.source.clone().into())
+}
+
 /// Checks that the release in `root` can serve and, if `migrates` is set, that it can migrate. A
 /// release that is not staged yet passes.
 pub(crate) fn check_release(
@@ -178,7 +190,7 @@ fn check_programs(service: &ResolvedService, migrates: bool) -> Findings {
         directory: programs.working_directory.as_deref().unwrap_or(root),
         path: &path,
     };
-    let defined = definition.command.as_ref().and_then(|argv| argv.first());
+    let defined = definition.command.as_deref().and_then(program_of);
     let check = |name: &str| executable::check(&root.join(name), name, &context);
     let serve = match (programs.command.as_ref().and_then(|argv| argv.first()), defined) {
         // The store checks only that a release has `bin/serve`, so the host's own command may be
@@ -196,11 +208,33 @@ fn check_programs(service: &ResolvedService, migrates: bool) -> Findings {
         }
         (None, None) => check("bin/serve"),
     };
-    match tasks.migrate.as_ref().and_then(|argv| argv.first()) {
+    match tasks.migrate.as_deref().and_then(program_of) {
         _ if !migrates => serve,
         Some(name) => serve.and(check_defined(root, name, &context)),
         None => serve.and(check("bin/migrate")),
     }
+}
+
+/// The program that a command needs. `init` writes `sh -c "exec PROGRAM …"` for a command with
+/// variables, and the shell would report a missing program only as a crash.
+fn program_of(argv: &[String]) -> Option<&str> {
+    let is_plain = |word: &str| {
+        word.starts_with(|letter: char| letter.is_ascii_alphabetic())
+            && word.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.=".contains(letter))
+    };
+    let is_skipped = |word: &str| {
+        word == "env" || (is_plain(word) && word.contains('=') && !word.starts_with("PATH="))
+    };
+    if let [shell, option, script] = argv
+        && (shell.as_str(), option.as_str()) == ("sh", "-c")
+        && let Some(command) = script.strip_prefix("exec ")
+        && let Some(program) = command.split(' ').find(|word| !is_skipped(word))
+        && is_plain(program)
+        && !program.contains('=')
+    {
+        return Some(program);
+    }
+    argv.first().map(String::as_str)
 }
 
 fn check_defined(root: &Path, name: &str, context: &executable::ExecContext<'_>) -> Findings {
@@ -210,7 +244,7 @@ fn check_defined(root: &Path, name: &str, context: &executable::ExecContext<'_>)
     match searched.find(|candidate| is_executable(candidate)) {
         Some(file) => executable::check(&file, name, context),
         None => Findings::obstacle(format!(
-            "{} names the program {name}, which is not {}; install it, or correct the command",
+            "{} names the program {name}, which is not {}; {INSTALL_PROGRAM}",
             manifest::FILE,
             if name.contains('/') {
                 "an executable file here".to_owned()

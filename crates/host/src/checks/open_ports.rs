@@ -14,9 +14,6 @@ use super::{
     outgoing_ports, process_variable,
 };
 
-/// The text that marks a probe failure in which the image listens on another address than expected.
-const ELSEWHERE_MARKER: &str = model::fleet::stored_reason::LISTENS_ELSEWHERE;
-
 /// Says where the instance with the main process `pid` listens, if that is not at `expected`. Does
 /// blocking I/O.
 pub(crate) fn listens_elsewhere(pid: u32, expected: SocketAddr) -> Option<String> {
@@ -36,10 +33,10 @@ fn describe_mismatch(actual: &[SocketAddr], expected: SocketAddr) -> Option<Stri
         return None;
     }
     if let Some(address) = on_port().next() {
-        return Some(format!("{ELSEWHERE_MARKER}{address}, but not on {expected}"));
+        return Some(format!("{address}, but not on {expected}"));
     }
     let ports = actual.iter().map(SocketAddr::port).collect();
-    Some(format!("{ELSEWHERE_MARKER}{}, but PORT is {port}", format_ports(&ports)))
+    Some(format!("{}, but PORT is {port}", format_ports(&ports)))
 }
 
 /// The main processes of a service, and the ports that it was given.
@@ -118,9 +115,9 @@ mod tests {
     #[test]
     fn mismatch_reports_actual_and_expected_address() {
         let port = mismatch(&["0.0.0.0:5000", "[::]:5000"]).unwrap();
-        assert_eq!(port, "the image listens on port 5000, but PORT is 8080");
+        assert_eq!(port, "port 5000, but PORT is 8080");
         let address = mismatch(&["127.0.0.1:8080"]).unwrap();
-        assert_eq!(address, "the image listens on 127.0.0.1:8080, but not on 10.0.0.1:8080");
+        assert_eq!(address, "127.0.0.1:8080, but not on 10.0.0.1:8080");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use supervisor::{
 };
 
 use super::{Directories, Findings};
-use crate::{instances, ledger, resolved::Resolver, signatures};
+use crate::{instances, ledger, resolved::Resolver, signatures, store::HostStore};
 
 /// Warnings about the directories that all services use.
 #[must_use]
@@ -39,16 +39,18 @@ pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &CgroupError>)
         .collect()
 }
 
-/// The first problem that is certain to keep this host from starting the release in `root`.
+/// The first problem that is certain to keep this host from starting the release. The release's
+/// programs are checked only if the host has its files.
 #[must_use]
 pub fn obstacle(
     settings: &Settings,
+    store: &HostStore,
     name: &ServiceName,
-    root: &Path,
     release: &Release,
 ) -> Option<String> {
     let service = settings.services.get(name)?;
-    let release = check_release(settings, name, service, (release, root), release.migrates);
+    let root = super::local_copy(store, &Resolver::new(settings, name, service), release);
+    let release = check_release(settings, name, service, (release, &root), release.migrates);
     let findings = super::check_directories(&directories(settings))
         .and(check_service(settings, name, service))
         .and(release);

@@ -31,7 +31,11 @@ pub(super) fn readiness(
     Err(ProbeError::Service(format!("the service has not sent READY=1 yet{suffix}")))
 }
 
-pub(super) fn probe_error(failure: ProbeFailure, mask: &crate::masking::Mask) -> ProbeError {
+/// Returns `None` if the probe has passed after all.
+pub(super) fn probe_error(
+    failure: ProbeFailure,
+    mask: &crate::masking::Mask,
+) -> Option<ProbeError> {
     let printable = |message: &str| {
         mask.excerpt(message)
             .chars()
@@ -39,7 +43,8 @@ pub(super) fn probe_error(failure: ProbeFailure, mask: &crate::masking::Mask) ->
             .take(MAX_REASON_CHARS)
             .collect()
     };
-    match failure {
+    Some(match failure {
+        ProbeFailure::TurnedAway(..) => return None,
         ProbeFailure::Failed(message) => ProbeError::Service(printable(&message)),
         ProbeFailure::TimedOut(message) => ProbeError::TimedOut(printable(&message)),
         ProbeFailure::PartlyTimedOut(message) => ProbeError::PartlyTimedOut(printable(&message)),
@@ -47,7 +52,7 @@ pub(super) fn probe_error(failure: ProbeFailure, mask: &crate::masking::Mask) ->
         ProbeFailure::Rejected(message) => ProbeError::Rejected(printable(&message)),
         ProbeFailure::Unreachable(message) => ProbeError::Unreachable(printable(&message)),
         ProbeFailure::NotRun(message) => ProbeError::NotRun(printable(&message)),
-    }
+    })
 }
 
 pub(super) fn denied(error: &SupervisorError) -> Denied {
@@ -75,7 +80,7 @@ mod tests {
         let failure = ProbeFailure::Failed("\x1bx".repeat(1000));
         assert_eq!(
             probe_error(failure, &crate::masking::Mask::default()),
-            ProbeError::Service("x".repeat(MAX_REASON_CHARS))
+            Some(ProbeError::Service("x".repeat(MAX_REASON_CHARS)))
         );
     }
 }

@@ -78,6 +78,8 @@ pub struct Definitions {
     pub(crate) before_secrets_change: Arc<Mutex<Option<(Fence, Release)>>>,
     /// The result of the last sharing of assets, by either side.
     pub(crate) shared_assets: tokio::sync::watch::Sender<writable::assets::Shared>,
+    /// The results of either side's probes of the service's site.
+    pub(crate) visits: Arc<Mutex<super::visitor::Visits>>,
 }
 
 impl Definitions {
@@ -202,6 +204,7 @@ impl World {
                 in_use.first().and_then(|(_, definition)| definition.probe.clone()),
             );
         }
+        self.pass_domain_to_responder();
         *self.definitions.lock() = in_use;
         *self.definitions.before_secrets_change() = ledger.change.as_ref().and_then(|change| {
             let (old, new) = change.from.as_ref().zip(change.goal.as_ref())?;

@@ -31,7 +31,7 @@ use crate::{
 
 /// The program that a launch starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose<'a> {
+pub(crate) enum LaunchPurpose<'a> {
     /// `bin/serve`, or the command of the host or the release.
     Serve,
     /// A program that runs while this host holds the migration lock.
@@ -50,17 +50,17 @@ impl World {
         fence: Fence,
         release: &Release,
         root: PathBuf,
-        purpose: Purpose<'_>,
+        purpose: LaunchPurpose<'_>,
     ) -> Result<Launch, Fault> {
         // A release must not be able to redirect or disable its own backup, by variables or by
         // files in the working directory.
-        let is_backup = matches!(purpose, Purpose::Task(step) if step.task.is_backup());
+        let is_backup = matches!(purpose, LaunchPurpose::Task(step) if step.task.is_backup());
         let service = if is_backup {
             self.resolver().host_only(release)
         } else {
             self.resolve_checked(release, &root)?
         };
-        if let Purpose::Task(step) = purpose {
+        if let LaunchPurpose::Task(step) = purpose {
             self.check_task(step)?;
         }
         if let Some(name) = &self.definitions.service {
@@ -80,7 +80,7 @@ impl World {
                 container = Some(self.prepare_container(&service, image).await?);
             }
         }
-        if purpose == Purpose::Serve && service.definition.assets.is_some() {
+        if purpose == LaunchPurpose::Serve && service.definition.assets.is_some() {
             self.share_assets(Some(&release.id)).await;
         }
         let (program, arguments) = command(&service, purpose)?;
@@ -100,10 +100,10 @@ impl World {
             add_login_defaults(login, &mut environment);
         }
         environment.insert("DEPLOYINATOR_RELEASE".into(), release.id.to_string());
-        if let Purpose::Task(step) = purpose {
+        if let LaunchPurpose::Task(step) = purpose {
             add_task_variables(fence, step, release, &mut environment);
         }
-        let serves = purpose == Purpose::Serve;
+        let serves = purpose == LaunchPurpose::Serve;
         Ok(Launch {
             fence,
             release: release.id.clone(),
@@ -265,19 +265,19 @@ impl World {
 /// The program and its arguments.
 fn command(
     service: &ResolvedService,
-    purpose: Purpose<'_>,
+    purpose: LaunchPurpose<'_>,
 ) -> Result<(PathBuf, Vec<String>), Fault> {
     let argv = match purpose {
-        Purpose::Serve => service.argv(Program::Serve),
-        Purpose::Task(step) => match step.task {
+        LaunchPurpose::Serve => service.argv(Program::Serve),
+        LaunchPurpose::Task(step) => match step.task {
             Task::Migrate => service.argv(Program::Migrate),
             Task::Contract => service.argv(Program::Contract),
             Task::BackupForMigrate | Task::BackupForContract => {
                 Ok(service.programs.before_migrate.clone().unwrap_or_default())
             }
         },
-        Purpose::Job(command) => service.argv(Program::Job(command)),
-        Purpose::Command(program, arguments) => {
+        LaunchPurpose::Job(command) => service.argv(Program::Job(command)),
+        LaunchPurpose::Command(program, arguments) => {
             service.argv(Program::Other(&[&[program.to_owned()], arguments].concat()))
         }
     };

@@ -16,8 +16,10 @@ mod launch;
 mod prestart_checks;
 mod preverify;
 mod probe_context;
+mod probing;
 mod sides;
 mod staging_progress;
+mod visitor;
 mod world;
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
@@ -25,7 +27,7 @@ use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 use model::{
     ServiceName,
     fleet::{Assignment, Availability, Report},
-    host::{Answer, Effect, Event, Host, Ledger, Side, Sighting},
+    host::{Answer, Effect, Event, HostMachine, Ledger, Side, Sighting},
 };
 use ports::{fault::Chain, supervisor::Process};
 use tokio::{
@@ -35,7 +37,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-pub(crate) use self::launch::Purpose;
+pub(crate) use self::launch::LaunchPurpose;
 pub use self::{
     definitions::{DefinedChecks, Definitions, MakeProber, ReadSettings},
     failure_counts::FailureCounts,
@@ -118,7 +120,7 @@ fn reload_point_of(effect: &Effect) -> Option<ReloadPoint> {
 /// # Errors
 /// The ledger could not be written. No effect that depended on the write was performed.
 pub async fn run(
-    mut machine: Host,
+    mut machine: HostMachine,
     worlds: Worlds,
     deps: MachineDeps,
     settings: &mut impl Reconfigure,
@@ -233,6 +235,7 @@ pub async fn run(
 
         status.health.serving = Some(worlds.serving(&machine));
         status.health.misses_hangs = world.misses_hangs();
+        status.health.probe_warning = world.probe_warning();
         status.health.shared_assets =
             world.definitions.front_has_assets().then(|| assets.borrow().releases.clone());
         status.staging_progress = world.staging.of(status.staging.as_ref());
@@ -243,6 +246,7 @@ pub async fn run(
                 status.obstacle_beside.clone(),
                 status.health.other.clone(),
                 status.health.shared_assets.clone(),
+                status.health.probe_warning.clone(),
             )
         };
         let before = sighting.send_replace(Some(status));

@@ -10,8 +10,9 @@ use std::{
 
 use model::{
     Timestamp,
+    advice::SetPolicy,
     fleet::PhaseKind,
-    host::{Effect, Event, Host, Observation, ProbeError, Process, Side},
+    host::{Effect, Event, HostMachine, Observation, ProbeError, Process, Side},
 };
 use tokio::time::timeout;
 
@@ -71,7 +72,7 @@ impl Worlds {
     }
 
     /// The number of instances that serve.
-    pub(super) fn serving(&self, machine: &Host) -> u32 {
+    pub(super) fn serving(&self, machine: &HostMachine) -> u32 {
         let World { last_checks, prober, balancer, definitions, .. } =
             self.of(machine.ledger().front());
         last_checks.count_serving(
@@ -103,8 +104,10 @@ impl Worlds {
                 .flatten()
                 .or(balancer)
                 .or(self.ports_collide.then(|| PORT_COLLISION.to_owned()));
+            let service =
+                self.first.definitions.service.as_ref().map_or("SERVICE", |name| name.as_str());
             prestart.beside =
-                obstacle.map(|why| format!("{why}, or use a policy with beside = false"));
+                obstacle.map(|why| format!("{why}, or run `{}`", SetPolicy::StopFirst(service)));
         }
         if let (Event::PrestartChecked { obstacles: prestart, .. }, Side::B, true) =
             (&mut event, side, self.returns_to_a)
@@ -140,7 +143,8 @@ impl Worlds {
         let addresses =
             self.first.context.addresses.iter().chain(&self.second.as_ref()?.context.addresses);
         let assigned: Vec<u16> = addresses.map(SocketAddr::port).collect();
-        tokio::task::spawn_blocking(move || checks::missing_ports(old, new, &assigned))
+        let service = self.first.definitions.service.clone()?;
+        tokio::task::spawn_blocking(move || checks::missing_ports(&service, old, new, &assigned))
             .await
             .ok()?
     }

@@ -3,7 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use ports::{Balancer, Fault, Target, TargetHealth, balancer::combine_health, fault::Chain};
+use ports::{
+    Balancer, Fault, Target, TargetHealth,
+    balancer::{combine_health, combine_results},
+    fault::Chain,
+};
 use tracing::{info, warn};
 
 use super::{Count, Selection, address_of};
@@ -44,8 +48,7 @@ impl Balancers {
     /// Deregisters the targets, and returns the longest drain time.
     async fn leave_all(&self, targets: &[Target]) -> Result<Option<Duration>, Fault> {
         let drain_times = join_all(targets.iter().map(|target| self.balancer.leave(target))).await;
-        let drain_times: Vec<_> = drain_times.into_iter().collect::<Result<_, _>>()?;
-        Ok(drain_times.into_iter().flatten().max())
+        Ok(combine_results(drain_times)?.into_iter().flatten().max())
     }
 
     /// Deregisters the targets of removed instances. A failure is retried at the next join or
@@ -97,7 +100,7 @@ impl Balancer for Balancers {
         let targets = Self::targets(target, self.numbers(self.count.current()));
         let responses =
             join_all(targets.iter().map(|target| self.balancer.health_within(target, age))).await;
-        let responses = responses.into_iter().collect::<Result<Vec<_>, Fault>>()?;
+        let responses = combine_results(responses)?;
         for (number, (health, _)) in self.numbers(self.count.current()).zip(&responses) {
             self.count.last_checks.record_balancer(number, *health == TargetHealth::InService);
         }

@@ -42,7 +42,10 @@ impl<P: Prober> Prober for Probers<P> {
         let probes = probes.map(|(number, prober)| async move {
             let result = prober.probe(spec, address_of(address, number)).await;
             if !matches!(result, Err(ProbeFailure::NotRun(_))) {
-                let serves = matches!(result, Ok(()) | Err(ProbeFailure::ServerError(_)));
+                let serves = matches!(
+                    result,
+                    Ok(()) | Err(ProbeFailure::ServerError(_) | ProbeFailure::TurnedAway(..))
+                );
                 self.count.last_checks.record_probe(number, serves);
             }
             (number, result)
@@ -59,13 +62,15 @@ impl<P: Prober> Prober for Probers<P> {
                 Ok(())
                     | Err(ProbeFailure::Failed(_)
                         | ProbeFailure::Rejected(_)
-                        | ProbeFailure::ServerError(_))
+                        | ProbeFailure::ServerError(_)
+                        | ProbeFailure::TurnedAway(..))
             )
         });
         let failed =
             probed.into_iter().filter_map(|(number, probed)| Some((number, probed.err()?)));
         // A busy instance must not hide a broken one. A probe that could not run says least.
         let rank = |(_, failure): &(usize, ProbeFailure)| match failure {
+            ProbeFailure::TurnedAway(..) => 4,
             // It may count as a pass.
             ProbeFailure::ServerError(_) => 3,
             ProbeFailure::NotRun(_) => 2,
@@ -82,6 +87,7 @@ impl<P: Prober> Prober for Probers<P> {
             ProbeFailure::TimedOut(_) if !has_answer => ProbeFailure::TimedOut(message),
             ProbeFailure::TimedOut(_) => ProbeFailure::PartlyTimedOut(message),
             ProbeFailure::ServerError(_) => ProbeFailure::ServerError(message),
+            ProbeFailure::TurnedAway(..) => failure,
             ProbeFailure::Rejected(_) => ProbeFailure::Rejected(message),
             ProbeFailure::Unreachable(_) if !has_answer => ProbeFailure::Unreachable(message),
             _ => ProbeFailure::Failed(message),

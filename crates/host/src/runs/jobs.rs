@@ -13,7 +13,7 @@ use supervisor::runs::{self, Mode, Modes, Request, Run, RunInfo, Status};
 use super::{RunError, dir, make_room};
 use crate::{
     clock,
-    driver::{Purpose, World},
+    driver::{LaunchPurpose, World},
     own_program,
 };
 
@@ -67,8 +67,9 @@ impl PreparedJob {
             return Err(Fault::new(FaultKind::Permanent, "check the release", why).into());
         }
         let root = world.store.verify(&release.id).await?;
-        let mut launch =
-            world.prepare_launch(grant.fence, release, root, Purpose::Job(&job.command)).await?;
+        let mut launch = world
+            .prepare_launch(grant.fence, release, root, LaunchPurpose::Job(&job.command))
+            .await?;
         launch.environment.extend([
             ("DEPLOYINATOR_RUN".into(), grant.id()),
             ("DEPLOYINATOR_JOB".into(), grant.job.to_string()),

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 use config::{Definition, Settings};
 use model::{Release, ReleaseId, ServiceName};
 
-use super::{Sharing, has_run, holder_of, is_serving, ledger_of, serving};
+use super::{Sharing, has_run, holder_of, is_serving, ledger_of, separate, serving};
 use crate::{
     checks::definition::PushOptions,
     data::Data,
@@ -19,6 +19,9 @@ pub(crate) fn find(
     release: &Release,
     push: &PushOptions,
 ) -> Option<String> {
+    if !release.id.is_image() {
+        return separate::obstacle(settings, service, release);
+    }
     let pushed = &push.services;
     let state = &settings.agent.state_dir;
     let mut sharing = Sharing::of(release);

@@ -1,12 +1,12 @@
 //! Drains and stops all services when the host shuts down. It runs after the agent has exited, and
 //! needs no other host.
 //!
-//! No ledger is written and nothing is reported. So the next agent resumes as after a power cut: it
-//! starts what the ledger allows (P14), and registers it again.
+//! Nothing is reported, and the ledger only records that the service must join again. So the next
+//! agent resumes as after a power cut: it starts what the ledger allows (P14), and registers it.
 
 mod order;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use futures_util::future::join_all;
 use model::{
@@ -19,6 +19,7 @@ use tracing::{info, warn};
 
 use crate::{
     driver::{World, Worlds},
+    ledger,
     runs::jobs,
 };
 
@@ -75,11 +76,16 @@ impl Service {
         let Some((balancer, target)) = front.and_then(|side| side.balancer.as_ref()) else {
             return;
         };
-        if let Err(fault) =
-            with_timeout(JOIN_TIMEOUT, "join the balancer", balancer.join(target)).await
-        {
-            warn!(service = %self.name, error = %Chain(&fault), "the service may get no requests until the agent runs");
+        match with_timeout(JOIN_TIMEOUT, "join the balancer", balancer.join(target)).await {
+            Ok(()) => ledger::unmark_returning(&self.dir()),
+            Err(fault) => {
+                warn!(service = %self.name, error = %Chain(&fault), "the service gets no requests yet; the agent's next start tries again");
+            }
         }
+    }
+
+    fn dir(&self) -> PathBuf {
+        ledger::service_dir(&self.worlds.first.context.directories.state, &self.name)
     }
 
     fn sides(&self) -> impl Iterator<Item = &World> {
@@ -95,6 +101,7 @@ impl Service {
         let policy = &self.ledger.policy;
         let deadline = Instant::now() + DRAIN_LIMIT;
         info!(service = %self.name, "draining for the shutdown");
+        ledger::mark_returning(&self.dir());
         match with_timeout(
             policy.deadlines.drain.min(DRAIN_LIMIT),
             "drain",
@@ -176,7 +183,7 @@ impl Service {
 async fn leave(balancer: &dyn Balancer, target: &Target) -> Result<(), Fault> {
     let drain_time = loop {
         match balancer.leave(target).await {
-            Err(fault) if fault.kind != FaultKind::Permanent => {
+            Err(fault) if !fault.kind.is_permanent() => {
                 warn!(error = %Chain(&fault), "retrying the drain");
             }
             result => break result?,

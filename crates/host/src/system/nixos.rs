@@ -75,7 +75,7 @@ pub(super) fn check_boot_space(boot: &Path, old: &Path, new: &Path) -> Result<()
     let changed = ["kernel", "initrd"].into_iter().filter(|file| differs(old, new, file));
     let needed: u64 =
         changed.filter_map(|file| Some(fs::metadata(new.join(file)).ok()?.len())).sum();
-    let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+    let free = atomicfile::free_bytes(&stats);
     if free < needed {
         let needed = needed.div_ceil(1 << 20);
         let free = free >> 20;

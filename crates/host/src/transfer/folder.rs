@@ -18,8 +18,16 @@ use crate::{
     driver::World,
     images::Images,
     resolved::{ResolvedService, Runtime},
-    writable::{Folders, mount_points, replaced_link, target_of},
+    writable::{Folders, has_doubtful_disk, mount_points, replaced_link, target_of},
 };
+
+#[derive(Debug)]
+pub enum DiskProblem {
+    /// The disk is no longer mounted. The text says what to do.
+    Missing(String),
+    /// The disk at this mount point is full.
+    Full(PathBuf),
+}
 
 /// A persistent folder, as one service lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +59,7 @@ impl Folder {
     pub fn free_bytes(&self) -> Option<u64> {
         let disk = self.path.ancestors().find_map(|it| rustix::fs::statvfs(it).ok())?;
         let reserve = dirstore::Limits::default().reserve_bytes;
-        Some(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(reserve))
+        Some(atomicfile::free_bytes(&disk).saturating_sub(reserve))
     }
 
     fn contains(&self, other: &Self) -> bool {
@@ -166,6 +174,21 @@ impl World {
     #[must_use]
     pub fn lacks_release(&self) -> bool {
         self.data_release().is_some_and(|release| !self.resolver().staged(&release).exists())
+    }
+
+    /// What is wrong with a separate disk of the persistent folders.
+    #[must_use]
+    pub fn disk_problem(&self) -> Option<DiskProblem> {
+        let service = self.definitions.service.as_ref()?;
+        // Each status asks, so the release is read only if there may be a problem.
+        if !has_doubtful_disk(&self.context.directories.state, service) {
+            return None;
+        }
+        let problem = self.with_folders(|folders, ResolvedService { definition, .. }| {
+            let missing = folders.missing_disk(definition).map(DiskProblem::Missing);
+            Ok(missing.or_else(|| folders.full_disk(definition).map(DiskProblem::Full)))
+        });
+        problem.ok()?
     }
 
     /// Calls `action`, unless the service has no persistent folders.

@@ -6,6 +6,8 @@
 //!
 //! Out of scope: stopping the services.
 
+mod checksum;
+mod copy;
 mod folder;
 mod layout;
 mod pack;
@@ -16,7 +18,8 @@ mod unpack;
 
 pub(crate) use self::restore::{finish_swaps, restored_folder};
 pub use self::{
-    folder::{Folder, distinct, folders_with_partners},
+    copy::LocalCopy,
+    folder::{DiskProblem, Folder, distinct, folders_with_partners},
     pack::{END_MARKER, Omissions, measure, pack},
     restore::Restore,
 };

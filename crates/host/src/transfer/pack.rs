@@ -26,7 +26,7 @@ use rustix::{
 };
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
-use super::{BLOCK_BYTES, Folder, distinct};
+use super::{BLOCK_BYTES, Folder, checksum, distinct};
 use crate::{data::MAX_LINKS, writable::with_path};
 
 /// Completes an archive. A restore refuses an archive without it.
@@ -50,13 +50,22 @@ pub struct Omissions {
 /// Writes the existing folders without the [`END_MARKER`].
 pub fn pack(folders: &[Folder], comment: &str, output: &mut dyn Write) -> io::Result<Omissions> {
     let buffer = vec![0; BUFFER_BYTES];
+    let output = checksum::Output { inner: output, hasher: crc32fast::Hasher::new() };
     let mut packer =
         Packer { output, buffer, linked: HashMap::new(), omissions: Omissions::default() };
-    packer.write_comment(comment)?;
-    for folder in distinct(folders).into_iter().filter(|it| it.exists()) {
+    packer.write_comment(checksum::FIRST_HEADER, comment.len(), |_| comment.to_owned())?;
+    let existing: Vec<_> = distinct(folders).into_iter().filter(|it| it.exists()).collect();
+    for folder in &existing {
         packer.linked.clear();
         packer.omissions.outside_links.extend_from_slice(&folder.mounts);
         walk(folder, &mut |name, handle, metadata| packer.append(folder, name, handle, metadata))?;
+    }
+
+    packer.write_comment(checksum::LAST_HEADER, checksum::DIGITS, checksum::to_comment)?;
+    // Some readers, such as Python's, fail unless an entry follows a comment.
+    if let Some(folder) = existing.last() {
+        let handle = File::open(&folder.path).map_err(with_path(&folder.path))?;
+        packer.append(folder, &folder.archive_name(), &handle, &handle.metadata()?)?;
     }
     Ok(packer.omissions)
 }
@@ -115,7 +124,7 @@ fn reopen(handle: &File) -> io::Result<File> {
 }
 
 struct Packer<'a> {
-    output: &'a mut dyn Write,
+    output: checksum::Output<'a>,
     buffer: Vec<u8>,
     /// The first name of each file with hard links. The time tells a reused inode apart.
     linked: HashMap<(u64, u64, std::time::SystemTime), PathBuf>,
@@ -123,19 +132,26 @@ struct Packer<'a> {
 }
 
 impl Packer<'_> {
-    fn write_comment(&mut self, comment: &str) -> io::Result<()> {
+    /// `comment` gets the checksum up to the end of the header, and returns `bytes` bytes.
+    fn write_comment(
+        &mut self,
+        name: &str,
+        bytes: usize,
+        comment: impl FnOnce(&crc32fast::Hasher) -> String,
+    ) -> io::Result<()> {
         // A pax record begins with its length, which counts its own digits.
-        let text = format!(" comment={comment}\n");
-        let with_digits = |length: usize| text.len() + length.to_string().len();
-        let length = with_digits(with_digits(text.len())) as u64;
+        let text_bytes = " comment=\n".len() + bytes;
+        let with_digits = |length: usize| text_bytes + length.to_string().len();
+        let length = with_digits(with_digits(text_bytes)) as u64;
 
         let mut header = Header::new_ustar();
         header.set_mode(0o600);
         header.set_uid(0);
         header.set_gid(0);
         header.set_size(length);
-        self.write_header(header, EntryType::XGlobalHeader, Path::new("pax_global_header"), b"")?;
-        write!(self.output, "{length}{text}")?;
+        self.write_header(header, EntryType::XGlobalHeader, Path::new(name), b"")?;
+        let comment = comment(&self.output.hasher);
+        writeln!(self.output, "{length} comment={comment}")?;
         self.pad(length)
     }
 

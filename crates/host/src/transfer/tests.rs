@@ -168,6 +168,24 @@ fn truncated_or_zeroed_archive_is_refused() {
 }
 
 #[test]
+fn archive_with_damaged_contents_is_refused() {
+    let archive = Host::new("new").save();
+    let target = Host::new("old");
+    let contents = archive.windows(4).rposition(|it| it == b"new\0").unwrap();
+
+    let mut changed = archive.clone();
+    changed[contents] = b'N';
+    target.assert_refuses(&changed, "checksum");
+
+    // A copy that was interrupted can have its full length.
+    for start in (1024..=contents).step_by(512) {
+        let mut zeroed = archive.clone();
+        zeroed[start..].fill(0);
+        target.assert_refuses(&zeroed, "checksum");
+    }
+}
+
+#[test]
 fn entries_outside_the_folders_are_refused() {
     use EntryType::{Link, Regular, Symlink};
     let host = Host::new("old");
@@ -352,4 +370,23 @@ fn save_names_links_that_lead_out_of_their_folder() {
     let omissions = pack(&host.folders, "label", &mut io::sink()).unwrap();
     let expected = ["web/a/absolute -> /mnt/big", "web/a/dir/above -> ../../mark"];
     assert_eq!(omissions.outside_links, expected);
+}
+
+#[test]
+fn local_copy_is_private_and_shrinks_while_it_is_sent() {
+    let host = Host::new("mark");
+    fs::write(host.path("b/large"), vec![7; copy::FREE_STEP_BYTES as usize + (1 << 20)]).unwrap();
+    let expected = host.save();
+
+    let mut copy = LocalCopy::create(&host.folders).unwrap();
+    pack(&host.folders, "label", &mut copy).unwrap();
+    copy.write_all(&END_MARKER).unwrap();
+    let file = copy.file.try_clone().unwrap();
+    let before = file.metadata().unwrap();
+    assert_eq!((before.nlink(), before.mode() & 0o777), (0, 0o600));
+
+    let mut sent = Vec::new();
+    copy.send(64 << 10, &mut sent).unwrap();
+    assert!(sent == expected, "the copy should equal a direct archive");
+    assert!(file.metadata().unwrap().blocks() < before.blocks() / 2);
 }

@@ -19,7 +19,7 @@ use rustix::{
 use tar::{Entry, EntryType, Header};
 
 use super::{
-    END_MARKER, Folder,
+    END_MARKER, Folder, checksum,
     layout::{Layout, normalise},
 };
 use crate::writable::with_path;
@@ -40,7 +40,9 @@ pub(super) fn unpack(
     mut create_draft: impl FnMut(&Folder) -> io::Result<PathBuf>,
 ) -> io::Result<u64> {
     let headers = RefCell::new(Some(Vec::new()));
-    let mut archive = tar::Archive::new(Input { source, headers: &headers });
+    let hasher = RefCell::new(crc32fast::Hasher::new());
+    let mut archive = tar::Archive::new(Input { source, headers: &headers, hasher: &hasher });
+    let mut awaits_checksum = false;
     let mut layout = Layout::new(folders);
     let mut drafts = BTreeMap::new();
     let mut skipped = 0;
@@ -54,6 +56,14 @@ pub(super) fn unpack(
         let kind = entry.header().entry_type();
         let name = entry.path()?.into_owned();
         if kind.is_pax_global_extensions() {
+            if name == Path::new(checksum::LAST_HEADER) {
+                let expected = checksum::to_comment(&hasher.borrow());
+                let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
+                if !records.any(|it| it.value() == Ok(&expected)) {
+                    return Err(checksum::mismatch());
+                }
+            }
+            awaits_checksum = name == Path::new(checksum::FIRST_HEADER);
             continue;
         }
 
@@ -79,6 +89,9 @@ pub(super) fn unpack(
     if rest.len() as u64 > MAX_HEADER_BYTES || rest.iter().any(|byte| *byte != 0) {
         return Err(io::Error::other("the archive is damaged: it continues after its end"));
     }
+    if awaits_checksum {
+        return Err(checksum::mismatch());
+    }
     if drafts.is_empty() {
         return Err(io::Error::other("the archive has no folders"));
     }
@@ -90,6 +103,7 @@ struct Input<'a> {
     source: &'a mut dyn Read,
     /// Collects the bytes between the contents of two entries.
     headers: &'a RefCell<Option<Vec<u8>>>,
+    hasher: &'a RefCell<crc32fast::Hasher>,
 }
 
 impl Read for Input<'_> {
@@ -98,6 +112,7 @@ impl Read for Input<'_> {
         if count == 0 && !buffer.is_empty() {
             return Err(io::Error::new(ErrorKind::UnexpectedEof, "the archive is truncated"));
         }
+        self.hasher.borrow_mut().update(&buffer[..count]);
         if let Some(headers) = &mut *self.headers.borrow_mut() {
             headers.extend(&buffer[..count]);
             if headers.len() as u64 > MAX_HEADER_BYTES {
@@ -252,8 +267,7 @@ impl Draft<'_> {
 fn check_space(file: &File, bytes: u64) -> io::Result<()> {
     let disk = fs::fstatvfs(file)?;
     let needed = bytes.saturating_add(dirstore::Limits::default().reserve_bytes);
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < needed
-        || (disk.f_files > 0 && disk.f_favail < SPARE_INODES)
+    if atomicfile::free_bytes(&disk) < needed || (disk.f_files > 0 && disk.f_favail < SPARE_INODES)
     {
         return Err(io::Error::new(
             ErrorKind::StorageFull,

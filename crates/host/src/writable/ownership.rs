@@ -14,13 +14,13 @@ use std::{
 };
 
 use config::Definition;
-use model::ReleaseId;
+use model::{ReleaseId, ServiceName};
 use rustix::fs::{AtFlags, Dev, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, openat};
 
 use super::{Folders, LOCK, parent, with_path};
 use crate::{
     checks, data,
-    sharing::{Sharing, obstacles},
+    sharing::{Sharing, holder_of, obstacles},
 };
 
 /// Deeper entries keep their owner.
@@ -36,16 +36,38 @@ impl Folders<'_> {
         let (path, _) = self
             .inaccessible_folders(definition)
             .find(|(path, owner)| !self.may_take(path, *owner))?;
+        let holder = data::link_to_other_service(self.state, &path)
+            .and_then(|target| holder_of(self.state, &target));
+        let alternative = self.service_with_namesake(&path).map(|other| {
+            format!("to share that of {other} instead, follow the steps in `deployinator status`. Otherwise ")
+        });
+        let alternative = alternative.unwrap_or_default();
         let path = path.display();
-        Some(match self.image.is_some() {
-            true => format!(
+        Some(match (self.image, holder) {
+            (Some(_), _) => format!(
                 "the persistent folder {path} is a link to that of another service, and an image cannot share one \
                  without container = {{}}; set that for both services and push them together, or replace the link with a folder"
             ),
-            false => format!(
-                "the persistent folder {path} belongs to another account; give it to {user}: chown -R {user}: {path}/"
+            // A chown would take the folder from the other service.
+            (None, Some(holder)) => format!(
+                "the persistent folder {path} is shared with {holder}, and belongs to another account; run {} as the \
+                 folder's owner again, or remove that link to start with an empty folder",
+                self.service
+            ),
+            (None, None) => format!(
+                "the persistent folder {path} belongs to another account; {alternative}give it to {user}: chown -R {user}: {path}/"
             ),
         })
+    }
+
+    /// Another service that has a folder of the same name under this account.
+    fn service_with_namesake(&self, path: &Path) -> Option<ServiceName> {
+        let name = path.file_name()?;
+        let services = fs::read_dir(self.state.join(data::FOLDER)).ok()?.flatten();
+        let mut folders = services.map(|service| service.path().join(name));
+        let own = folders
+            .find(|folder| folder.metadata().is_ok_and(|found| found.uid() == self.uid()))?;
+        holder_of(self.state, &own)
     }
 
     /// A persistent folder that [`Self::take_over`] would take from its current user.

@@ -6,7 +6,7 @@ use crate::{
     Fence, HostId, Incarnation, Revision, RolloutId, ServiceName,
     fleet::{
         Event, EventKind, Freeze, Host, HostService, Refusal, Rollout, Service,
-        slots::census::Census,
+        upgrade_lock::census::Census,
     },
     time::WallTime,
 };

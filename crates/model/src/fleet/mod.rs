@@ -24,12 +24,12 @@ mod rollout;
 mod secrets;
 mod service;
 pub mod since;
-mod slots;
 pub mod stored_reason;
 mod stored_text;
 mod system;
 #[cfg(test)]
 mod tests;
+mod upgrade_lock;
 mod view;
 
 use std::{
@@ -53,7 +53,9 @@ pub use self::{
         adoption::{Adoption, UNPROVEN_MIGRATION},
         checkpoint::{Checkpoint, Holdings, Safeguards, Summary},
         disks::Disk,
-        levels::{LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, SUPPORTED_LEVEL, UnsupportedLevel},
+        levels::{
+            LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, SUPPORTED_LEVEL, UnsupportedLevel,
+        },
         mock_upgrade::{support_next_level, supported_level},
         recovery::{Predecessor, RebuildParams},
         saved::Checkpoints,
@@ -102,7 +104,7 @@ pub use self::{
     releases::{
         channel::{CHANNELS_KEPT, ChannelReading, ChannelState, ResolvedContent},
         lineage::Retreat,
-        provenance::Provenance,
+        provenance::{Provenance, PushRecord},
         quarantine::Quarantine,
         signatures::{SIGNATURES_KEPT, Submission},
     },
@@ -117,9 +119,9 @@ pub use self::{
         warning::Warning,
     },
     secrets::{Edits, MissingSecrets, RolloutSecrets, Secrets, SecretsChange, SecretsGrant},
-    service::{COMPLETED_KEPT, ROLLOUTS_KEPT, Service, StoredService},
-    slots::{
-        Change, PhaseKind, Purpose,
+    service::{COMPLETED_KEPT, RESTARTS_KEPT, ROLLOUTS_KEPT, Service, StoredService},
+    upgrade_lock::{
+        PhaseKind, Purpose, UpgradeLock,
         fallback::OverlapTest,
         overlap::{Order, Overlap},
         pace::{Pace, Soak},

@@ -173,3 +173,16 @@ pub const HEALTH_KEYS: u32 = 7;
 pub const FIRST_DATA_HOSTS: u32 = 7;
 /// An event records a restore of data. That, or `hosts admit`, lets a host retry a failed start.
 pub const DATA_RESTORES: u32 = 7;
+
+/// The key `probe.visitor`.
+pub const VISITOR_PROBES: u32 = 8;
+/// After a service's first push has failed, the next push gets the same data host.
+pub const REPEATED_FIRST_PUSHES: u32 = 8;
+/// A lost log keeps a contract that has started, after a release without one has replaced its own.
+pub const STARTED_CONTRACTS: u32 = 8;
+/// Restarts evict no deployment from the history, and records keep the time and commit of their push.
+pub const LASTING_HISTORY: u32 = 8;
+/// A secret that the earlier release never had does not prevent a probation's rollback.
+pub const ADDED_SECRETS: u32 = 8;
+/// A push takes over the `--downtime` of an open push whose migration has not run.
+pub const INHERITED_DOWNTIME: u32 = 8;

@@ -70,7 +70,11 @@ pub enum Effect {
     /// Enable or disable automatic restarts of the process. Answered by `KeepRunningSet`.
     KeepRunning { ticket: Ticket, fence: Fence, auto_restart: bool },
     /// Probe the service once. Answered by `Probed`. Never sent if no probe is configured.
-    Probe { ticket: Ticket },
+    Probe {
+        ticket: Ticket,
+        /// The probe judges the start or soak of a pushed release, or of new secrets.
+        is_new_release: bool,
+    },
     /// Verify the staged release and start its `bin/migrate`, unless it was started under this
     /// grant. Answered by `MigrateCalled`.
     Migrate {

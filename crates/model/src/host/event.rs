@@ -24,7 +24,8 @@ pub struct ReportId(pub u64);
 pub enum Event {
     /// The agent has started. Delivered once, as the first event.
     Booted,
-    /// The time returned by [`super::Host::deadline`] has passed. Spurious deliveries are harmless.
+    /// The time returned by [`super::HostMachine::deadline`] has passed. Spurious deliveries are
+    /// harmless.
     DeadlinePassed,
     /// The host's assignment was updated. An assignment older than the current one is dropped.
     Assigned {

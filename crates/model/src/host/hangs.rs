@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Effect, Host};
+use super::{Effect, HostMachine};
 use crate::{Timestamp, fleet::Report};
 
 /// How long a restart counts as a hang for a probation. Hosts may hang at different times.
@@ -28,7 +28,7 @@ impl Hangs {
     }
 }
 
-impl Host {
+impl HostMachine {
     /// Sets `restart_if_hung` of the release in service.
     pub fn set_hang_limit(&mut self, limit: Option<Duration>) {
         self.hang_limit = limit;

@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Batches, Phase, ReportId, Sides, Step, change::RevertPath};
+use super::{Batches, ChangeStep, Phase, ReportId, Sides, change::RevertPath};
 use crate::{
     Fence, Incarnation, Policy, Release, ReleaseId, Revision,
     fleet::{COMPLETED_KEPT, DataReceipt, Order, PhaseKind, Report, ServiceAssignment},
@@ -228,7 +228,7 @@ impl Change {
     /// release was lost after the host had joined, and there is no old release to restart. An
     /// abort would leave the new release's remaining processes running.
     pub(super) fn must_finish_drain(&self, revert_path: RevertPath) -> bool {
-        matches!(self.phase, Phase::Updating { step } if step < Step::Stopping)
+        matches!(self.phase, Phase::Updating { step } if step < ChangeStep::Stopping)
             && matches!(self.reported_phase, PhaseKind::Joining | PhaseKind::Soaking)
             && self.order.replaces()
             && !revert_path.restores()

@@ -1,10 +1,15 @@
-//! Runs `bin/migrate`, `bin/contract` or the backup at most once per grant, even if the
-//! supervisor's record is inconclusive.
+//! The host's side of the migration lock: runs `bin/migrate`, `bin/contract` or the backup at most
+//! once per grant.
+//!
+//! The host writes the grant to its *ledger*, the record on its disk, before it asks the keeper to
+//! start the program. The keeper, which messages call the supervisor, has a record of each run. If
+//! the program was started and that record is missing, the host reports an unknown result, and
+//! does not start the program again. `fleet/database/migration/lock.rs` describes the whole flow.
 
 use std::time::Duration;
 
 use super::{
-    Denied, Effect, Exit, FaultKind, Host, MigrationEntry, MigrationProgress, MigrationRun,
+    Denied, Effect, Exit, FaultKind, HostMachine, MigrationEntry, MigrationProgress, MigrationRun,
     Observation, Stalls, Ticket, format_duration,
     retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
 };
@@ -13,22 +18,22 @@ use crate::{
     fleet::{MigrationEnd, MigrationGrant, Report},
 };
 
-/// How often the elapsed time is persisted.
+/// How often the time that a migration has run is written to the ledger.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The in-memory state of a migration.
+/// How long the host has waited for a migration to start or to end. It is kept in memory.
 #[derive(Debug, Default)]
-pub(super) struct Run {
+pub(super) struct MigrationWait {
     since: Timestamp,
     prior_elapsed: Duration,
     checkpoint: Timestamp,
-    /// The elapsed time has been restored from the ledger.
+    /// Whether the elapsed time has been restored from the ledger.
     resumed: bool,
     /// The reason why the migration cannot start yet.
     blocked_by: Option<String>,
 }
 
-impl Run {
+impl MigrationWait {
     fn new(now: Timestamp, prior_elapsed: Duration) -> Self {
         Self { since: now, prior_elapsed, checkpoint: now, resumed: true, blocked_by: None }
     }
@@ -42,12 +47,12 @@ impl Run {
     }
 }
 
-impl Host {
+impl HostMachine {
     fn migration_grant(&self) -> Option<&MigrationGrant> {
         self.assigned.as_ref()?.1.migrate.as_ref()
     }
 
-    /// The supervisor's record of this migration. A record for another release or fence counts as
+    /// The keeper's record of this migration. A record for another release or fence counts as
     /// not started.
     fn migration_record(&self, entry: &MigrationEntry) -> MigrationRun {
         match self.latest.observed.as_ref().and_then(|observed| observed.migration.as_ref()) {
@@ -66,7 +71,8 @@ impl Host {
         record.is_some_and(|(_, run)| matches!(run, MigrationRun::Running { .. }))
     }
 
-    /// Advances the migration according to its grant and the supervisor's record.
+    /// Advances the migration by comparing the host's ledger with the keeper's record. Both are on
+    /// disk, so an agent that has crashed continues here too.
     pub(super) fn migrate(&mut self, now: Timestamp) {
         self.resume_migration(now);
         self.take_migration_grant(now);
@@ -83,6 +89,7 @@ impl Host {
                 self.migrate(now);
             }
             (MigrationProgress::Started | MigrationProgress::Overdue, MigrationRun::NotStarted) => {
+                // The program may have run, so its result is unknown, and it is not started again.
                 self.handle_missing_record(now);
             }
             (MigrationProgress::Started, MigrationRun::Running { .. }) => self.watch_migration(now),
@@ -117,10 +124,11 @@ impl Host {
         if !self.migration.resumed {
             let prior_elapsed =
                 self.ledger.migration.as_ref().map_or(Duration::ZERO, |entry| entry.elapsed);
-            self.migration = Run::new(now, prior_elapsed);
+            self.migration = MigrationWait::new(now, prior_elapsed);
         }
     }
 
+    /// Writes a grant of the migration lock to the ledger, if its fence is newer than the last.
     fn take_migration_grant(&mut self, now: Timestamp) {
         let Some(grant) = self.migration_grant() else { return };
         if self.ledger.migration.as_ref().is_some_and(|entry| grant.fence <= entry.fence) {
@@ -130,14 +138,14 @@ impl Host {
         let entry = MigrationEntry {
             fence: grant.fence,
             release: grant.release.clone(),
-            // If the fleet already knows of a start, never start again: only the supervisor's
-            // record can give the result.
+            // If the fleet already knows of a start, the host must not start the program again.
+            // Only the keeper's record can give the result.
             state: if started { MigrationProgress::Started } else { MigrationProgress::Called },
             elapsed: Duration::ZERO,
             stalls: Stalls::default(),
         };
         self.ledger_mut().record_migration(entry);
-        self.migration = Run::new(now, Duration::ZERO);
+        self.migration = MigrationWait::new(now, Duration::ZERO);
         self.calls.migrate.reset();
         self.calls.stop_migration.reset();
         self.calls.migrate.schedule(now);
@@ -150,7 +158,7 @@ impl Host {
                 entry.stalls = Stalls::default();
             }
         }
-        self.migration = Run::new(now, Duration::ZERO);
+        self.migration = MigrationWait::new(now, Duration::ZERO);
         self.calls.stop_migration.reset();
         self.calls.stop_migration.schedule(now);
     }
@@ -241,7 +249,7 @@ impl Host {
         }
     }
 
-    /// Handles a migration that was started, but of which the supervisor has no record. If a direct
+    /// Handles a migration that was started, but of which the keeper has no record. If a direct
     /// query confirms that the record is missing, the result is reported as unknown.
     fn handle_missing_record(&mut self, now: Timestamp) {
         if self.latest.confirmed {
@@ -252,6 +260,7 @@ impl Host {
         }
     }
 
+    /// Marks a running migration as overdue at its deadline, and otherwise saves its elapsed time.
     fn watch_migration(&mut self, now: Timestamp) {
         if self.policy().deadlines.migrate <= self.migration.elapsed(now) {
             self.set_migration_state(MigrationProgress::Overdue, now);
@@ -343,7 +352,7 @@ impl Host {
         }
     }
 
-    /// Schedules a retry, and queries the supervisor first: the failed call may have started the
+    /// Schedules a retry, and queries the keeper first: the failed call may have started the
     /// migration.
     fn retry_migrate(&mut self, error: String, now: Timestamp) {
         self.latest.confirmed = false;

@@ -9,8 +9,8 @@
 //! - After a crash at any point, the machine resumes from the [`Ledger`] and from new observations
 //!   (P8).
 //!
-//! Out of scope: I/O, clocks, randomness, async. The agent calls [`Host::handle`] and executes the
-//! [`Effect`]s.
+//! Out of scope: I/O, clocks, randomness, async. The agent calls [`HostMachine::handle`] and
+//! executes the [`Effect`]s.
 
 mod beside;
 mod change;
@@ -32,12 +32,14 @@ use std::time::Duration;
 
 pub use self::{
     beside::{OtherSideRelease, Retirement, Side, Sides},
-    change::{Phase, Presence, RevertReason, ServiceStatus, Step},
+    change::{ChangeStep, Phase, Presence, RevertReason, ServiceStatus},
     effect::Effect,
     event::{Answer, Denied, Event, ObservedFault, PrestartResult, ProbeError, ReportId, Ticket},
     instances::{Batches, Instances, merge_observations},
     ledger::{Change, Ledger, MigrationEntry, MigrationProgress, PendingReport, Stalls, Stored},
-    observation::{Exit, FaultKind, MigrationRun, Observation, Process, Symptom, TargetHealth},
+    observation::{
+        BalancerRefusal, Exit, FaultKind, MigrationRun, Observation, Process, Symptom, TargetHealth,
+    },
     reporting::{Health, Instance, Probe, Sighting},
 };
 use self::{
@@ -82,7 +84,7 @@ pub struct Setup {
 
 /// The host machine of one service.
 #[derive(Debug)]
-pub struct Host {
+pub struct HostMachine {
     setup: Setup,
     ledger: Ledger,
     /// The ledger has changed and must be persisted before the next effect.
@@ -102,13 +104,13 @@ pub struct Host {
     prestart: Prestart,
     reports: Reports,
     watch: Watch,
-    migration: migration::Run,
+    migration: migration::MigrationWait,
     suspension: Suspension,
     has_data_moved: bool,
     hang_limit: Option<Duration>,
 }
 
-impl Host {
+impl HostMachine {
     /// Creates a machine from the stored ledger, or from an empty one. The first event must be
     /// [`Event::Booted`].
     #[must_use]
@@ -131,7 +133,7 @@ impl Host {
             prestart: Prestart::default(),
             reports: Reports::default(),
             watch: Watch::default(),
-            migration: migration::Run::default(),
+            migration: migration::MigrationWait::default(),
             suspension: Suspension::default(),
             has_data_moved: false,
             hang_limit: None,
@@ -384,7 +386,7 @@ impl Host {
             let ticket = self.ticket();
             self.calls.probe.sent(ticket);
             self.wait.probe_sent_at = now;
-            self.emit_front(Effect::Probe { ticket });
+            self.emit_front(Effect::Probe { ticket, is_new_release: self.starts_new_release() });
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Effect, Host, ObservedFault, Ticket,
+    Effect, HostMachine, ObservedFault, Ticket,
     retries::{STAGE_BACKOFF, jittered},
 };
 use crate::{Release, ReleaseId, Timestamp, fleet::ServiceAssignment};
@@ -29,7 +29,7 @@ pub(super) struct StageFailure {
     pub(super) reported: bool,
 }
 
-impl Host {
+impl HostMachine {
     pub(super) fn is_staged(&self, release: &ReleaseId) -> bool {
         self.latest.staged.as_ref().is_some_and(|staged| staged.contains(release))
     }

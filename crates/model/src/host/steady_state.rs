@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    Denied, Effect, Host, Instances, Process, Side, TargetHealth, Ticket,
+    Denied, Effect, HostMachine, Instances, Process, Side, TargetHealth, Ticket,
     hangs::Hangs,
     observation::{Liveness, Restarts, describe_target_health},
     retries::KEEPER_BACKOFF,
@@ -55,7 +55,7 @@ fn unavailable(cause: Cause, reason: String) -> Option<Assessment> {
     Some(Assessment { availability: Availability::Out, cause, reason })
 }
 
-impl Host {
+impl HostMachine {
     /// Starts monitoring after a change. Like the fleet, assumes that a host with a release is in
     /// service.
     pub(super) fn begin_watch(&mut self, now: Timestamp) {

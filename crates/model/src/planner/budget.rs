@@ -24,8 +24,8 @@ pub(super) struct CapacityBudget {
 /// The limit that prevents a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CapacityLimit {
-    /// All slots are taken.
-    Slots,
+    /// All upgrade locks are taken.
+    UpgradeLocks,
     /// `max_unavailable` is reached.
     Budget,
 }
@@ -83,7 +83,7 @@ impl CapacityBudget {
             return Ok(());
         }
         if slots as usize <= self.holders.len() {
-            return Err(CapacityLimit::Slots);
+            return Err(CapacityLimit::UpgradeLocks);
         }
         // A host of unknown availability already counts as unavailable, but may still be in
         // service.

@@ -1,4 +1,11 @@
 //! Holds: the reasons why the planner waits. `status` prints them verbatim.
+//!
+//! Guarantee (P10): every wait has a deadline and a reason.
+//!
+//! Limits:
+//! - In a blue-green update, an overdue drain of the other side is reported, but not cut short.
+//! - Below fleet level 5, a rollout can wait for a stuck host that was stopped. See "The history"
+//!   in `docs/architecture/databases.md`.
 
 mod database;
 mod gates;
@@ -14,6 +21,7 @@ use crate::{
     HostId, ReleaseId, RolloutId, ServiceName,
     fleet::{
         Fleet, Halt, MissingSecrets, Obstacle, PhaseKind, Recovery, Rollout, Service, Task, View,
+        stored_reason::StoredReason,
     },
     time::WallTime,
 };
@@ -115,8 +123,12 @@ impl Hold {
             },
             _ => {
                 let quarantined = target.filter(|target| state.quarantine().contains_key(*target));
+                let mut reason = halt.to_string();
+                if let Halt::Setback { times: 1, reason: failure, .. } = halt {
+                    reason += &format!(". {}", rollout.stop_first_advice(failure));
+                }
                 HoldReason::Halted {
-                    reason: halt.to_string(),
+                    reason,
                     quarantined: quarantined.cloned(),
                     may_retry: view.retryable_migration(rollout).is_some(),
                 }
@@ -319,6 +331,9 @@ impl fmt::Display for HoldReason {
         match self {
             Self::LeaderLearning => f.write_str("the new leader is collecting status reports"),
             Self::Staging { host, error: None } => write!(f, "{host} is fetching the release"),
+            Self::Staging { host, error: Some(error) } if StoredReason(error).lacks_program() => {
+                write!(f, "{host} cannot run the release: {error}")
+            }
             Self::Staging { host, error: Some(error) } => {
                 write!(f, "{host} cannot fetch the release: {error}")
             }
@@ -356,7 +371,7 @@ impl fmt::Display for HoldReason {
                 write!(f, "max_unavailable ({limit}) is reached; out of service: {out}")
             }
             Self::HostSilent { host, holds_slot: true } => {
-                write!(f, "{host} is unreachable and holds a rollout lock")
+                write!(f, "{host} is unreachable and holds an upgrade lock")
             }
             Self::HostSilent { host, holds_slot: false } => {
                 write!(f, "{host} is unreachable, and counts as out of service")
@@ -365,7 +380,7 @@ impl fmt::Display for HoldReason {
                 write!(f, "{host} is unreachable and holds the migration lock")
             }
             Self::HostStuck { host, reason } => {
-                write!(f, "{host} failed to roll back, and keeps its rollout lock: {reason}")
+                write!(f, "{host} failed to roll back, and keeps its upgrade lock: {reason}")
             }
             Self::HostFailed { host, reason } => {
                 write!(f, "the release already failed on {host}: {reason}")

@@ -1,4 +1,9 @@
 //! Plans for hosts outside a rollout: joiners (P7) and returning hosts.
+//!
+//! Guarantee (P7): a host that is new to a service gets a release that has completed, or one that
+//! has soaked on the canary hosts and is not held by a gate.
+//!
+//! Limit: a host that a downtime has stopped may take a canary's turn.
 
 use super::{HoldReason, ServicePlanner};
 use crate::{
@@ -122,7 +127,7 @@ impl ServicePlanner<'_> {
                 && self.reserve_capacity(
                     None,
                     host,
-                    self.service.converge_slots(host_service, self.budget.limit),
+                    self.service.converge_lock_limit(host_service, self.budget.limit),
                 )
             {
                 self.steps.push(Step::Converge { host: host.clone() });

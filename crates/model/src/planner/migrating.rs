@@ -1,4 +1,7 @@
-//! Chooses when and on which host `bin/migrate` runs.
+//! Plans the migrating phase: chooses when, and to which host, the migration lock is granted.
+//!
+//! The planner only proposes a `Step`, or records a *hold*, which says why the rollout waits.
+//! `fleet/database/migration/lock.rs` checks each grant again, and describes the whole flow.
 
 use super::{HoldReason, ServicePlanner};
 use crate::{
@@ -8,6 +11,8 @@ use crate::{
 };
 
 impl ServicePlanner<'_> {
+    /// Proposes the migration lock for a host, or ends the phase once all hosts may start the
+    /// release.
     pub(super) fn migrate(&mut self, rollout: &Rollout) {
         let Some(target) = &rollout.target else { return };
         let is_ready = self.may_start(rollout)
@@ -78,7 +83,7 @@ impl ServicePlanner<'_> {
         false
     }
 
-    /// The hold for the holder of the migration lock.
+    /// Says why others wait while `host` holds the migration lock.
     pub(super) fn why_locked(&self, host: &HostId) -> HoldReason {
         let host = host.clone();
         let task = self.service.migration_lock().map(|lock| lock.task).unwrap_or_default();
@@ -89,6 +94,7 @@ impl ServicePlanner<'_> {
         }
     }
 
+    /// Proposes the migration lock for `host`, or records why the host cannot have it yet.
     fn grant_lock(&mut self, rollout: Option<&Rollout>, host: &HostId, release: &Release) {
         if let Some(lock) = self.service.migration_lock() {
             return self.hold(rollout, self.why_locked(&lock.host));
@@ -98,7 +104,7 @@ impl ServicePlanner<'_> {
         }
 
         // A migration must be compatible with the release in service, but may break an older one
-        // that is still retiring.
+        // that a blue-green update is still draining. So it waits for that drain.
         let retiring = self.members().find_map(|(other, host_service)| {
             let shares = other == host || self.service.policy.migrate == MigratePer::Fleet;
             let counts = shares && host_service.excluded.is_none() && !self.is_silent(other);
@@ -143,7 +149,7 @@ impl ServicePlanner<'_> {
         }
     }
 
-    /// Records a hold for each migration with an unknown result. Returns whether there are any.
+    /// Records a hold for each migration with an unknown result. Returns whether there is one.
     pub(super) fn hold_unknown_migrations(&mut self, rollout: &Rollout) -> bool {
         let Some(target) = &rollout.target else { return false };
         let Some(migrations) = self.service.migrations().get(&target.id) else { return false };

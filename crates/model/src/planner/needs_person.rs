@@ -10,7 +10,7 @@ use crate::{
     HostId, Policy, ReleaseId, ServiceName,
     fleet::{
         Availability, HostService, MissingSecrets, Obstacle, PartState, PhaseKind, Rollout,
-        RolloutPhase, Service,
+        RolloutPhase, Service, stored_reason::StoredReason,
     },
 };
 
@@ -76,7 +76,9 @@ impl ServicePlanner<'_> {
             | HoldReason::WaveSoak { .. } => false,
             HoldReason::HostStuck { host, .. } => !self.awaits_takeover(host),
             HoldReason::HostSilent { .. } => !has_deadline,
-            HoldReason::Staging { error: trouble, .. } => trouble.is_some() && !has_deadline,
+            HoldReason::Staging { error, .. } => error
+                .as_ref()
+                .is_some_and(|error| !has_deadline || StoredReason(error).lacks_program()),
             HoldReason::Secrets { missing: MissingSecrets::FetchFailed(_), .. } => !has_deadline,
             HoldReason::Secrets { missing, .. } => *missing != MissingSecrets::Fetching,
             HoldReason::RetryLater { host, .. } => self.keeps_failing(host),

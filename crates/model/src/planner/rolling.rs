@@ -1,4 +1,10 @@
-//! Plans the rolling phase: forms waves, orders their hosts and grants slots.
+//! Plans the rolling phase: chooses when, and to which hosts, the upgrade lock is granted.
+//!
+//! Hosts change in *waves*. The first wave of a push has the canary hosts, and the next wave starts
+//! when the previous one has finished and soaked. A *part* is one host's share of a rollout.
+//!
+//! The planner only proposes a `Step`, or records a *hold*, which says why the rollout waits.
+//! `fleet/upgrade_lock/grants.rs` checks each grant again, and describes the whole flow.
 
 use super::{HoldReason, ServicePlanner, budget::CapacityLimit, handoff::MAX_SUCCESSORS};
 use crate::{
@@ -18,6 +24,7 @@ pub(super) fn wave_is_done(rollout: &Rollout) -> bool {
 }
 
 impl<'a> ServicePlanner<'a> {
+    /// Plans the rollout's next move: a new wave, grants in the current wave, or that wave's soak.
     pub(super) fn roll(&mut self, rollout: &Rollout) {
         self.hold_changing_hosts(Some(rollout));
         if self.halt_if_lost(rollout)
@@ -60,6 +67,8 @@ impl<'a> ServicePlanner<'a> {
         }
     }
 
+    /// Waits for the soak of a wave whose hosts have finished, and then ends the wave. `later` has
+    /// the hosts that have not had their turn.
     fn soak_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
         let policy = &self.service.policy;
         let is_gated = self.view.is_gated(rollout);
@@ -151,6 +160,7 @@ impl<'a> ServicePlanner<'a> {
         hosts
     }
 
+    /// Starts a wave with some of the `later` hosts, or finishes the rollout if none is left.
     pub(super) fn next_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
         if later.is_empty() {
             self.finish(rollout);
@@ -216,10 +226,10 @@ impl<'a> ServicePlanner<'a> {
         }
     }
 
-    /// Grants as many slots as capacity allows. Returns whether all hosts are blocked by capacity
-    /// alone.
+    /// Proposes the upgrade lock for as many of `hosts` as capacity allows. Returns whether all of
+    /// them are blocked by capacity alone.
     fn grant_each(&mut self, rollout: &Rollout, wave: u32, hosts: &[&HostId]) -> bool {
-        let slots = self.view.slot_limit(rollout, self.budget.limit);
+        let lock_limit = self.view.upgrade_lock_limit(rollout, self.budget.limit);
         let only_serving = self.only_serving_host();
         let mut blocked = true;
         let is_together = |host| {
@@ -233,7 +243,8 @@ impl<'a> ServicePlanner<'a> {
 
         let mut free_overlaps = self.free_overlaps(rollout);
         for (host, together) in hosts {
-            // No hold is recorded for this wait, because the new host's change already has one.
+            // The only serving host may have to wait for a new host. That wait needs no hold,
+            // because the new host's change already has one.
             let waits = only_serving == Some(host) && self.awaits_new_host(rollout, host);
             let Some(host_service) = self
                 .host_service(host)
@@ -250,7 +261,7 @@ impl<'a> ServicePlanner<'a> {
                 }
                 blocked = false;
             } else if rollout.takes_over(host_service)
-                || self.reserve_capacity(Some(rollout), host, slots)
+                || self.reserve_capacity(Some(rollout), host, lock_limit)
             {
                 self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 blocked = false;
@@ -278,7 +289,7 @@ impl<'a> ServicePlanner<'a> {
 
     /// If this plan lets `next` supersede the active rollout, drops the plan's grants to stuck
     /// hosts, so that `next` can take those hosts over. Superseding would revoke the new
-    /// grants, and leave the hosts without a slot.
+    /// grants, and leave the hosts without an upgrade lock.
     pub(super) fn drop_superseded_takeovers(&mut self, next: &Rollout) {
         if self
             .steps
@@ -293,10 +304,11 @@ impl<'a> ServicePlanner<'a> {
         }
     }
 
-    /// Whether the host is ready for its change. Otherwise records a hold.
+    /// Whether the host is ready for the upgrade lock. If it is not, a hold says why.
     fn is_ready(&mut self, rollout: &Rollout, host: &HostId, host_service: &HostService) -> bool {
         if host_service.change.is_some() && !rollout.takes_over(host_service) {
-            return false; // The hold is already recorded.
+            // `hold_changing_hosts` has recorded the hold for this host.
+            return false;
         }
         if !self.is_responsive(Some(rollout), host)
             || !self.has_drained(Some(rollout), host, rollout.target.as_ref())
@@ -354,26 +366,27 @@ impl<'a> ServicePlanner<'a> {
         !self.name.is_system() && !rollout.is_rollback() && others.any(is_starting)
     }
 
-    /// Reserves a slot and budget for the host, or records a hold. Returns whether it succeeded.
+    /// Reserves an upgrade lock for the host, and its share of `max_unavailable`. If either is used
+    /// up, records a hold and returns false.
     pub(super) fn reserve_capacity(
         &mut self,
         rollout: Option<&Rollout>,
         host: &HostId,
-        slots: u32,
+        lock_limit: u32,
     ) -> bool {
         let Some(host_service) = self.host_service(host) else { return false };
-        if self.budget.check(host, host_service, slots).is_ok()
+        if self.budget.check(host, host_service, lock_limit).is_ok()
             && !self.may_take_host_down(rollout, host, host_service)
         {
             return false;
         }
-        let Err(exceeded) = self.budget.take(host, host_service, slots) else { return true };
+        let Err(exceeded) = self.budget.take(host, host_service, lock_limit) else { return true };
         if !self.budget.record_refusal(rollout.map(|rollout| rollout.id), exceeded) {
             return false;
         }
 
         let why = match exceeded {
-            CapacityLimit::Slots => {
+            CapacityLimit::UpgradeLocks => {
                 let holders = self.budget.holders.clone();
                 let parked = holders.iter().filter(|(host, phase)| {
                     *phase == PhaseKind::Parked
@@ -382,7 +395,7 @@ impl<'a> ServicePlanner<'a> {
                             .is_some_and(|it| it.parked.is_some() && !it.is_transferring())
                 });
                 let drained = parked.map(|(host, _)| host.clone()).collect();
-                HoldReason::NoFreeSlot { limit: slots, holders, drained }
+                HoldReason::NoFreeSlot { limit: lock_limit, holders, drained }
             }
             CapacityLimit::Budget => {
                 let limit = self.budget.limit;
@@ -393,6 +406,7 @@ impl<'a> ServicePlanner<'a> {
         false
     }
 
+    /// Completes a rollout that has no host left to change, or gives it up if it has failed.
     fn finish(&mut self, rollout: &Rollout) {
         let any = |state| rollout.parts.values().any(|part| part.state == state);
         if any(PartState::Changing) {

@@ -1,4 +1,7 @@
 //! Plans the staging phase. No host changes until all hosts have the release (P9).
+//!
+//! Limits: the rollout goes on without hosts that are silent at the staging deadline. A rollback
+//! after a probation does not wait for silent hosts either.
 
 use std::time::Duration;
 

@@ -1,4 +1,9 @@
 //! Plans system changes around the hosts' services and the cluster's voters.
+//!
+//! Guarantee (P17): no system change is granted that would take the voters' majority.
+//!
+//! Limit: with fewer than three voters, every change of a voter takes the majority, so the rule
+//! does not apply.
 
 use std::{collections::BTreeSet, time::Duration};
 

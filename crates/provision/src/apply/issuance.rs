@@ -52,15 +52,23 @@ impl Issuance<'_> {
             let expiry = report.get("expiry").unwrap_or_default();
             return Ok(format!("{domain} has a certificate from {issuer}, until {expiry}"));
         }
-        let next = self.advice(site, domain, &report);
-        Err(match logged_error(&report, "log") {
-            Some(error) => self.failure(Exit::Failed, domain, &error, &next),
+        let mut next = self.advice(site, domain, &report);
+        let error = logged_error(&report, "log");
+        // Caddy renews no certificate from a file, and this run may only have reloaded it.
+        if error.is_none() && report.get("expired").is_some() {
+            next = format!(
+                "if the certificate is your own, replace its files on {name}. Otherwise make Caddy try at once, \
+                 with `systemctl restart caddy` there. Then run the same command again"
+            );
+        }
+        Err(match error {
+            Some(error) => self.failure(Exit::Failed, domain, &report, &error, &next),
             None => {
                 let cause = format!(
                     "Caddy has logged no error within {}",
                     humantime::format_duration(self.session.timeout)
                 );
-                self.failure(Exit::GaveUp, domain, &cause, &next)
+                self.failure(Exit::GaveUp, domain, &report, &cause, &next)
             }
         })
     }
@@ -103,12 +111,13 @@ impl Issuance<'_> {
             let cause = format!(
                 "{error}\n  no new attempt was made, because {obstacle}. Let's Encrypt allows only five failed validations an hour"
             );
+            let verb = if report.get("expired").is_some() { "restart" } else { "reload" };
             let next = format!(
-                "{}. Caddy also retries by itself; once the cause is fixed, `systemctl reload caddy` on {name} tries at once",
+                "{}. Caddy also retries by itself; once the cause is fixed, `systemctl {verb} caddy` on {name} tries at once",
                 self.advice(site, domain, &report)
             );
             reload::warn(self.session, self.front);
-            return Err(self.failure(Exit::Failed, domain, &cause, &next));
+            return Err(self.failure(Exit::Failed, domain, &report, &cause, &next));
         }
         // After a failure, Caddy waits up to hours before its next attempt. A reload makes it try
         // now.
@@ -116,11 +125,20 @@ impl Issuance<'_> {
             self.failure(
                 Exit::Failed,
                 domain,
+                &report,
                 "Caddy was not reloaded",
                 "wait for its next attempt",
             )
         })?;
-        let requests = [Request::CheckCaddy, Request::ReloadCaddy { starts: false }, wait(since)];
+        let mut trigger = Request::ReloadCaddy { starts: false };
+        // A reload does not reliably begin a renewal that has already failed.
+        if report.get("expired").is_some() {
+            self.session.warn(&format!(
+                "{name}: restarting Caddy to renew the certificate of {domain}, which closes its sites for up to 5 s"
+            ));
+            trigger = Request::RestartCaddy;
+        }
+        let requests = [Request::CheckCaddy, trigger, wait(since)];
         self.is_reloaded = true;
         self.run(&requests)
     }
@@ -153,11 +171,20 @@ impl Issuance<'_> {
         )
     }
 
-    fn failure(&self, exit: Exit, domain: &Domain, cause: &str, next: &str) -> Failure {
-        let text = format!(
-            "the hosts are set up, but {domain} has no certificate on {}: {cause}",
-            self.front.name()
-        );
+    fn failure(
+        &self,
+        exit: Exit,
+        domain: &Domain,
+        report: &Report,
+        cause: &str,
+        next: &str,
+    ) -> Failure {
+        let name = self.front.name();
+        let problem = match report.get("expired") {
+            Some(date) => format!("the certificate for {domain} on {name} expired on {date}"),
+            None => format!("{domain} has no certificate on {name}"),
+        };
+        let text = format!("the hosts are set up, but {problem}: {cause}");
         Failure::new(exit, text, Some(next))
     }
 }

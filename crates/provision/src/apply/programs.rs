@@ -5,7 +5,7 @@ mod source;
 use std::{collections::BTreeSet, path::Path};
 
 use api::Failure;
-use model::fleet::{LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7};
+use model::fleet::{LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8};
 
 use self::source::Source;
 use crate::{
@@ -87,7 +87,8 @@ impl Build {
 /// `--version`.
 pub fn check_level(host: &Host, version: &str, fleet_level: u32) -> Result<(), Failure> {
     let minor = match fleet_level {
-        LEVEL_7.. => 7,
+        LEVEL_8.. => 8,
+        LEVEL_7 => 7,
         LEVEL_6 => 6,
         LEVEL_5 => 5,
         LEVEL_4 => 4,

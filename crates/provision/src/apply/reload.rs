@@ -26,7 +26,7 @@ pub fn warn(session: &Session, host: &Host) -> bool {
     if !caddy.is_running || !has_sites || caddy.is_recent() {
         return false;
     }
-    session.warn_once(&format!(
+    session.warn(&format!(
         "{}: when this Caddy reloads, it sends an invalid frame to the application behind each open WebSocket, on \
          all sites. That can crash one that does not handle socket errors. Caddy 2.9 or later avoids it",
         host.name()

@@ -35,7 +35,7 @@ pub(crate) fn needs_ipv6(session: &Session, plans: &[Edit]) -> Result<bool, Fail
 
 /// The addresses that test whether a host is reachable. They include the SSH port, because a
 /// firewall may still block the agent's port, but rarely blocks SSH.
-fn test_addresses(plan: &Edit) -> Vec<SocketAddr> {
+pub(crate) fn test_addresses(plan: &Edit) -> Vec<SocketAddr> {
     let agent = plan.settings.agent.advertise;
     plan.host
         .facts
@@ -50,7 +50,8 @@ fn test_addresses(plan: &Edit) -> Vec<SocketAddr> {
 pub(crate) async fn route(session: &Session, plan: &Edit) -> Route {
     let host = &plan.host;
     let agent = plan.settings.agent.advertise;
-    let differs = host.is_new() && host.facts.ssh_address.is_some_and(|ip| ip != agent.ip());
+    let gets_address = host.is_new() || host.facts.files.address() != Some(agent);
+    let differs = gets_address && host.facts.ssh_address.is_some_and(|ip| ip != agent.ip());
     if session.ssh.uses_proxy(&host.ssh) {
         return Route::Tunnel;
     }

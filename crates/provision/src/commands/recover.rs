@@ -12,12 +12,13 @@ mod survey;
 mod tests;
 
 use std::{
-    path::PathBuf,
+    fs,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use api::{ClientError, Failure};
+use api::Failure;
 use clap::Args;
 use model::HostId;
 
@@ -25,11 +26,14 @@ pub use self::{
     plan::{Plan, Step},
     steps::apply,
 };
-use super::{replace_ca, setup};
+use super::replace_ca;
 use crate::{
-    Session,
-    backup::Folder,
-    options::{Destination, ReplaceCa, SshArgs},
+    Outages, Session,
+    backup::{Folder, INDEX_FILE, RECORD_FILE, STATE_FILE},
+    check::serving,
+    import::store::spare,
+    inspect::stored_address,
+    options::{Destination, ReplaceCa, Setup, SshArgs},
 };
 
 #[derive(Debug, Clone, Default, Args)]
@@ -54,7 +58,8 @@ pub struct Options {
     /// Host for the sites that have lost all their front hosts. Default: the only remaining host.
     #[arg(long, value_name = "NAME")]
     pub front: Option<HostId>,
-    /// If all hosts are lost, restore this folder or file from `cluster backup`.
+    /// If all hosts are lost, restore this folder or file from `cluster backup`. With --dry-run,
+    /// it checks the backup at any time.
     #[arg(long, value_name = "BACKUP")]
     pub from: Option<PathBuf>,
     /// Set if the backup is a folder. `from` is then its file with the cluster's state.
@@ -76,6 +81,36 @@ pub struct Options {
     pub ssh: SshArgs,
 }
 
+impl Options {
+    fn for_setup(&self) -> Setup {
+        Setup {
+            agent_port: api::DEFAULT_PORT,
+            open_ports: self.open_ports,
+            programs: self.programs.clone(),
+            timeout: self.timeout,
+            ..Setup::default()
+        }
+    }
+
+    /// Checks the backup if it is a folder, or a file in one. Calls `count` with each chunk.
+    pub fn open_folder(&mut self, count: impl FnMut(&[u8])) -> Result<(), Failure> {
+        let Some(path) = &mut self.from else { return Ok(()) };
+        let file = fs::canonicalize(&path).ok().filter(|file| file.is_file());
+        // One of these names alone may be the user's own choice for another file.
+        let is_backup = |folder: &&Path| {
+            [INDEX_FILE, RECORD_FILE].iter().all(|name| folder.join(name).exists())
+        };
+        if let Some(folder) = file.as_deref().and_then(Path::parent).filter(is_backup) {
+            *path = folder.to_owned();
+        }
+        if path.is_dir() {
+            self.folder = Some(Folder::open(path, count)?.into());
+            path.push(STATE_FILE);
+        }
+        Ok(())
+    }
+}
+
 /// Inspects the hosts, and changes nothing. `is_named` means that the user has chosen the fleet's
 /// name on this machine.
 pub async fn prepare(
@@ -83,12 +118,14 @@ pub async fn prepare(
     args: &Options,
     is_named: bool,
 ) -> Result<Plan, Failure> {
+    let backup = rebuild::read_backup(session, args)?;
     session.progress(&format!("checking the hosts of fleet {}", session.local.fleet));
     let mut survey = survey::run(session, args).await?;
 
     // The leader takes a while to miss a host that was just powered off.
     let started = Instant::now();
     while let Some(name) = survey.still_heard(&args.lost)
+        && backup.is_none()
         && started.elapsed() < args.timeout
     {
         session.progress(&format!("waiting until the leader no longer hears {name}"));
@@ -99,23 +136,21 @@ pub async fn prepare(
     if let Some(backup) = &args.folder
         && from_folder::rebuilt_host(&survey, args, backup)?.is_some()
     {
-        return Ok(Plan { steps: [from_folder::step(backup)].into(), ..Plan::default() });
+        let steps = [from_folder::step(backup)].into();
+        return Ok(Plan { steps, notes: backup.skipped_archives(), ..Plan::default() });
     }
 
-    let mut plan = Plan::new(&survey, args)?;
-    if let Some(Step::Rebuild { .. }) = plan.steps.first() {
-        // The rebuild checks this too, but a dry run never gets there, and a new CA comes first.
-        if survey.local.rebuild.is_none()
-            && let Ok(_) | Err(ClientError::Refused { .. }) =
-                session.client.without_retries().cluster().await
-        {
-            return Err(setup::rebuild::agent_answers());
-        }
-        plan.notes.extend(crate::session::limits::describe(&session.local.folder, &survey.record)?);
-    }
-    if let Some(backup) = &args.folder {
-        from_folder::extend(session, &survey, args, backup, &mut plan)?;
-    } else if plan.steps.contains(&Step::ReplaceCa) {
+    let mut plan = if backup.is_some() || rebuild::is_needed(&survey, args) {
+        Box::pin(rebuild::prepare(session, &survey, args, backup)).await?
+    } else {
+        Plan::new(&survey, args)?
+    };
+    plan.record = survey.record.clone();
+    // `setup` moves only hosts with this machine's CA, so the others get that first.
+    let hosts = plan.hosts().map(|surveyed| &surveyed.host);
+    let own: Vec<_> = hosts.filter(|host| host.is_set_up(survey.ca.as_deref())).collect();
+    stored_address::check(session, &own).await?;
+    if plan.has_survivors() && plan.steps.contains(&Step::ReplaceCa) {
         let hosts = plan.survivors.iter().map(|it| it.host.ssh.clone()).collect();
         let options = ReplaceCa { hosts, without: args.lost.clone(), ..ReplaceCa::default() };
         plan.new_ca = Some(replace_ca::prepare(session, &options, is_named)?);
@@ -124,6 +159,28 @@ pub async fn prepare(
         session.warn("this machine's CA works, so it is kept. If its key may have leaked: `deployinator ca replace`");
     }
     Ok(plan)
+}
+
+/// Waits until the deployed sites serve. Call it last, also if the plan has no steps.
+pub async fn await_sites(
+    session: &mut Session,
+    plan: &Plan,
+    args: &Options,
+) -> Result<Outages, Failure> {
+    session.timeout = args.timeout;
+    let saved = if plan.steps.is_empty() { None } else { spare(session)? };
+    let record = saved.as_ref().filter(|saved| saved.serial >= plan.record.serial);
+    let mut logins = session.local.record.logins();
+    logins.extend(plan.hosts().map(|surveyed| (surveyed.name.clone(), surveyed.host.ssh.clone())));
+    let is_restore = args.folder.is_some();
+    let outages =
+        serving::wait(session, record.unwrap_or(&plan.record), &logins, is_restore).await?;
+    // Until the sites serve, the user must be able to repeat the command.
+    if is_restore && outages.is_empty() {
+        session.local.record.restore = None;
+        session.local.save()?;
+    }
+    Ok(outages)
 }
 
 /// Lists what only a person can decide.

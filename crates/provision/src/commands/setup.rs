@@ -4,22 +4,26 @@
 //! Before changing any host, it inspects all hosts, tests the plan, and runs the programs there.
 
 mod install;
-pub(super) mod rebuild;
+mod moves;
+pub(crate) mod rebuild;
+
+use std::collections::BTreeMap;
 
 use api::Failure;
 
+use self::moves::Moves;
 use crate::{
     Session,
     apply::programs::Programs,
     change::Change,
-    check::{self, readiness},
+    check::{self, readiness, serving},
     collect_all,
     edit::{
         fleet_file::{FleetFile, policy},
         from_file,
         site_request::SiteRequest,
     },
-    import::store::Transaction,
+    import::store::{Transaction, spare},
     inspect::{Inspection, facts::Host},
     options::Setup,
     plan::{
@@ -58,14 +62,27 @@ pub fn check_options(args: &Setup) -> Result<(), Failure> {
 }
 
 pub async fn run(session: &mut Session, args: &Setup) -> Result<Summary, Failure> {
+    let summary = Box::pin(apply(session, args)).await?;
+    if !args.ssh.dry_run {
+        let record = spare(session)?.unwrap_or_default();
+        let outages =
+            serving::wait(session, &record, &session.local.record.logins(), false).await?;
+        outages
+            .check(&format!("fleet {} is set up", session.local.fleet), &summary.details[1..])?;
+    }
+    Ok(summary)
+}
+
+/// [`run`] without its last check, for `recover`, which has further steps before the sites serve.
+pub(super) async fn apply(session: &mut Session, args: &Setup) -> Result<Summary, Failure> {
     session.timeout = args.timeout;
     let is_new = session.local.record.hosts.is_empty();
     let file = args.file.as_deref().map(FleetFile::read).transpose()?;
     let args = &mut args.clone();
     if let Some(file) = &file {
         args.hosts = from_file::further_hosts(session, file)?;
-    } else if (is_new || args.rebuild) && args.service.is_empty() {
-        args.service = args.project.keys().cloned().collect();
+    } else if is_new || args.rebuild {
+        args.imply_services();
     }
     session.is_confirmed.set(session.is_confirmed.get() || args.yes || file.is_some());
 
@@ -75,7 +92,7 @@ pub async fn run(session: &mut Session, args: &Setup) -> Result<Summary, Failure
             "name them: `deployinator setup root@h1 root@h2 --service web`",
         );
     }
-    let needs_service = is_new || (args.rebuild && !args.restores_record);
+    let needs_service = is_new || (args.rebuild && args.restored.is_none());
     if needs_service && args.service.is_empty() && file.iter().all(|it| it.services.is_empty()) {
         return usage(
             "a new fleet needs a service",
@@ -106,18 +123,52 @@ pub async fn run(session: &mut Session, args: &Setup) -> Result<Summary, Failure
     session.progress(&format!("checking the hosts for the {kind} fleet {}", session.local.fleet));
     let backup =
         if args.rebuild { rebuild::begin(session, args).await.map_err(unchanged)? } else { None };
-    let mut change = prepare(session, args, file).await.map_err(unchanged)?;
+    let (moves, inspection) = Box::pin(inspect_and_move(session, args, file.as_ref())).await?;
+    let prepared = Box::pin(prepare(session, args, file, inspection)).await;
     if args.ssh.dry_run {
-        return Ok(summary::dry_run(&session.local, &change.planner, &change.plan));
+        let change = prepared.map_err(unchanged)?;
+        let mut summary = summary::dry_run(&session.local, &change.planner, &change.plan);
+        summary.details.splice(1..1, moves.steps());
+        return Ok(summary);
     }
+    let mut change = prepared.map_err(|failure| moves.explain(failure))?;
 
     let sites = Box::pin(install::run(session, &mut change, backup.as_ref())).await?;
-    readiness::check(session, &change).await?;
+    if !std::mem::take(&mut session.local.record.moving).is_empty() {
+        session.local.save()?;
+    }
+    // A service that lacks a file or runc fails by itself when the recovery starts it.
+    if !args.restores_folder() {
+        readiness::check(session, &change).await?;
+    }
     let mut summary = summary::ready(&session.local, &change.planner, &change.plan, sites);
+    summary.details.splice(1..1, moves.summary(&change.plan.record, &change.plan.hosts));
     if args.rebuild {
         rebuild::finish(session, &change.planner.args, &mut summary).await?;
     }
     Ok(summary)
+}
+
+/// Prepares a rebuild as [`apply`] will, and changes nothing.
+pub(super) async fn preview(
+    session: &mut Session,
+    args: &Setup,
+    host: &Host,
+    replaces_ca: bool,
+) -> Result<Change, Failure> {
+    let mut args = args.clone();
+    args.ssh.dry_run = true;
+    let inspection = Inspection { hosts: vec![host.clone()], unreached: BTreeMap::new() };
+    let saved = (session.local.record.clone(), session.local.folder.clone());
+    session.local.record.formed = false;
+    if replaces_ca {
+        // The new CA does not exist yet, so plan as for a new fleet, with an empty folder.
+        session.local.record.hosts.clear();
+        session.local.folder.push("next");
+    }
+    let prepared = Box::pin(prepare(session, &args, None, inspection)).await;
+    (session.local.record, session.local.folder) = saved;
+    prepared
 }
 
 fn usage<T>(text: &str, next: &str) -> Result<T, Failure> {
@@ -128,8 +179,9 @@ async fn prepare(
     session: &Session,
     args: &Setup,
     file: Option<FleetFile>,
+    inspection: Inspection,
 ) -> Result<Change, Failure> {
-    let mut hosts = inspect_all(session, args)?;
+    let mut hosts = require_running(session, args, inspection)?;
     for host in hosts.iter_mut().filter(|host| host.is_new()) {
         let stated = file.as_ref().and_then(|file| file.hosts.get(&host.name())?.address);
         host.requested_address = host.requested_address.or(stated);
@@ -151,21 +203,61 @@ async fn prepare(
         transaction.continue_from(*serial.get_ref());
     }
     transaction.readmit(hosts.iter().filter(|it| it.is_set_up(ca.as_deref())));
+    moves::record_logins(&mut transaction.record, &hosts);
 
     let planner = Planner::new(session, args.clone(), transaction)?;
     let mut planner = Planner { programs, file, status, ..planner };
     request_sites(session, &mut planner).await?;
+    planner.imply_hosts();
     planner.into_change(session).await
 }
 
+/// Carries out the moves of `--address`, and returns the hosts as they are afterwards.
+async fn inspect_and_move(
+    session: &mut Session,
+    args: &Setup,
+    file: Option<&FleetFile>,
+) -> Result<(Moves, Inspection), Failure> {
+    let mut inspection = inspect_all(session, args).map_err(unchanged)?;
+    if args.rebuild {
+        return Ok((Moves::default(), inspection));
+    }
+    let moves = Moves::plan(session, &inspection.hosts).await.map_err(unchanged)?;
+    if args.ssh.dry_run {
+        moves.pretend(&mut inspection.hosts);
+    } else if !moves.is_empty() {
+        // A host that works must not lose its sites to a run that is then refused.
+        if moves.interrupts_a_host() {
+            moves.pretend(&mut inspection.hosts);
+            let mut trial = args.clone();
+            trial.ssh.dry_run = true;
+            Box::pin(prepare(session, &trial, file.cloned(), inspection))
+                .await
+                .map_err(unchanged)?;
+        }
+        moves.apply(session).await?;
+        inspection = inspect_all(session, args).map_err(|failure| moves.explain(failure))?;
+    }
+    Ok((moves, inspection))
+}
+
 /// Inspects the named hosts, and those of earlier runs unless they have left the cluster.
-fn inspect_all(session: &Session, args: &Setup) -> Result<Vec<Host>, Failure> {
+fn inspect_all(session: &Session, args: &Setup) -> Result<Inspection, Failure> {
     let named = args.hosts.iter().enumerate();
     let named = named.map(|(index, ssh)| session.inspect(ssh, args.addresses.get(index).copied()));
+    let hosts = collect_all(named)?;
     if args.rebuild {
-        return collect_all(named);
+        return Ok(Inspection { hosts, unreached: BTreeMap::new() });
     }
-    let hosts = Inspection::complete(session, collect_all(named)?)?.require_all()?;
+    Inspection::complete(session, hosts)
+}
+
+fn require_running(
+    session: &Session,
+    args: &Setup,
+    inspection: Inspection,
+) -> Result<Vec<Host>, Failure> {
+    let hosts = inspection.require_all()?;
 
     // The user may have stopped the agent on purpose, so do not start it implicitly.
     let mut others = hosts.iter().filter(|host| !args.hosts.contains(&host.ssh));
@@ -178,11 +270,14 @@ fn inspect_all(session: &Session, args: &Setup) -> Result<Vec<Host>, Failure> {
 
 fn load_record(session: &Session, args: &Setup, hosts: &[Host]) -> Result<Transaction, Failure> {
     Transaction::load(session, hosts, |record| {
+        if let Some(restored) = &args.restored {
+            return record.clone_from(&restored.record);
+        }
         record.retain_hosts(|name| {
             !args.rebuild && hosts.iter().any(|it| !it.is_new() && it.name() == *name)
         });
-        record.was_rebuilt |= args.rebuild;
-        if args.rebuild && !args.restores_record {
+        if args.rebuild {
+            record.was_rebuilt = true;
             let names = crate::join(record.current_services());
             if !names.is_empty() {
                 session.warn(&format!(
@@ -211,7 +306,7 @@ async fn request_sites(session: &Session, planner: &mut Planner) -> Result<(), F
         let runs_services = |host: &&Host| !file.services_of(&host.name()).is_empty();
         args.hosts.extend(hosts.iter().filter(runs_services).map(|host| host.ssh.clone()));
     }
-    if args.restores_record {
+    if args.restored.is_some() {
         args.service = stored.current_services().cloned().collect();
         for name in args.service.iter().filter(|name| stored.site(name).is_some()) {
             let mut request = SiteRequest::new(name.clone());

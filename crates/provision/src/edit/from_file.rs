@@ -76,7 +76,14 @@ pub(crate) fn check_hosts(
                 || table.agent_port.is_some_and(|port| port.get() != address.port()))
         {
             let cause = format!("the agent of {name} is at {address}, and a file cannot move it");
-            return Err(file.refusal(&["host", name.as_str(), "address"], &cause));
+            let next = format!(
+                "write address = \"{}\", with the agent_port {}. To move the host: `deployinator setup {} --address IP`",
+                address.ip(),
+                address.port(),
+                host.ssh
+            );
+            let refusal = file.refusal(&["host", name.as_str(), "address"], &cause);
+            return Err(Failure { next: Some(next), ..refusal });
         }
     }
 

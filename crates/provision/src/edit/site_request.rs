@@ -13,7 +13,7 @@ use crate::{
     join,
     options::{DEFAULT_ACME, Domain, Https, Setup},
     plan::Planner,
-    record::FleetRecord,
+    record::{FleetRecord, SiteRecord},
     resolve,
 };
 
@@ -31,7 +31,7 @@ pub(crate) struct SiteRequest {
     pub(crate) check: Option<u16>,
     /// The hosts that `--domain` or `--front` asks to serve the site.
     pub(crate) fronts: Vec<HostId>,
-    /// Warnings about visitors who may still reach a host of `--no-front`.
+    /// Warnings about visitors whom the change turns away. A terminal asks about them.
     pub(crate) warnings: Vec<String>,
     pub(crate) page: Option<String>,
     pub(crate) acme_root: Option<String>,
@@ -139,8 +139,28 @@ impl SiteRequest {
         self.check_dropped_fronts(session, &planner.hosts).await?;
         if names_fronts {
             self.fronts = choose_fronts(session, planner, self).await?;
+            self.check_dropped_domains(session, planner);
         }
         Ok(())
+    }
+
+    /// `--domain` replaces the site's domains, so a mistyped one takes the site offline.
+    fn check_dropped_domains(&mut self, session: &Session, planner: &Planner) {
+        let Some(SiteRecord { options: earlier, .. }) = planner.stored().site(&self.service) else {
+            return;
+        };
+        let domains = self.options.domains_or(Some(earlier));
+        for dropped in earlier.domains.iter().filter(|it| !domains.contains(it)) {
+            let warning = format!(
+                "https://{dropped} is no longer served; to keep it, add `--domain {dropped}`"
+            );
+            // A fleet file has its own question.
+            if planner.file.is_some() {
+                session.warn(&warning);
+            } else {
+                self.warnings.push(warning);
+            }
+        }
     }
 
     fn check_front_options(&self, planner: &Planner) -> Result<(), Failure> {
@@ -260,12 +280,6 @@ async fn choose_fronts(
     for domain in &domains {
         resolved.push((domain, resolve(&domain.to_string()).await));
     }
-    for dropped in earlier.iter().flat_map(|site| &site.domains).filter(|it| !domains.contains(it))
-    {
-        session.warn(&format!(
-            "https://{dropped} is no longer served; to keep it, add `--domain {dropped}`"
-        ));
-    }
     let mut candidates = Vec::new();
     for host in planner.hosts.iter().filter(|host| !options.dropped_fronts.contains(&host.name())) {
         candidates.push((host, session.addresses(host).await));
@@ -297,25 +311,27 @@ async fn choose_fronts(
     let earlier = || earlier?.acme_directory.clone();
     let has_own_ca =
         options.acme_directory.clone().or_else(earlier).is_some_and(|it| it != DEFAULT_ACME);
+    // A private CA may see DNS records that this machine does not. In a recovery, a lapsed domain
+    // must not keep the other services down.
+    let may_lack_address = has_own_ca || planner.args.restores_folder();
     for (domain, found) in &resolved {
-        check_domain(session, domain, found, (&names, &addresses), has_own_ca)?;
+        check_domain(session, domain, found, (&names, &addresses), may_lack_address)?;
     }
     Ok(if options.fronts.is_empty() { names } else { options.fronts.clone() })
 }
 
-/// Checks that the domain resolves to the front hosts. With `has_own_ca`, a domain that does not
-/// resolve is only a warning, because a private CA may see DNS records that this machine does not.
+/// Checks that the domain resolves to the front hosts.
 fn check_domain(
     session: &Session,
     domain: &Domain,
     found: &BTreeSet<IpAddr>,
     (fronts, own): (&[HostId], &BTreeSet<IpAddr>),
-    has_own_ca: bool,
+    may_lack_address: bool,
 ) -> Result<(), Failure> {
     let name = fronts.iter().map(HostId::as_str).collect::<Vec<_>>().join(" or ");
     if found.is_empty() {
         let text = format!("{domain} has no address in DNS");
-        if has_own_ca {
+        if may_lack_address {
             session.warn(&format!("{text}, as this machine sees it"));
             return Ok(());
         }

@@ -10,7 +10,9 @@ use crate::{
 };
 
 pub(super) fn edits(session: &Session, expected: &FleetRecord, record: &FleetRecord) {
-    let edits = view::describe(&view::differences(expected, record));
+    // `setup --address` writes a host's address ahead of the record.
+    let differences = view::differences(expected, record);
+    let edits = view::describe(differences.iter().filter(|difference| !difference.is_address()));
     if !expected.hosts.is_empty() && !edits.is_empty() {
         session.progress("keeping these changes, which were made on the hosts:");
         edits.iter().for_each(|line| session.progress(&format!("  {line}")));
@@ -18,12 +20,12 @@ pub(super) fn edits(session: &Session, expected: &FleetRecord, record: &FleetRec
     for site in record.served_sites() {
         let service = &site.options.service;
         if site.directives.is_some() && site.active_directives().is_none() {
-            session.warn_once(&format!(
+            session.warn(&format!(
                     "the site of {service} has lost its directives. Pass them again, or confirm that: `deployinator setup --service {service} --disable directives`"
                 ));
         }
         for host in site.lagging.keys() {
-            session.warn_once(&format!("the site of {service} on {host} lacks its recorded options or directives until `deployinator setup` has run"));
+            session.warn(&format!("the site of {service} on {host} lacks its recorded options or directives until `deployinator setup` has run"));
         }
     }
 
@@ -31,11 +33,28 @@ pub(super) fn edits(session: &Session, expected: &FleetRecord, record: &FleetRec
         let found = record.files_of(name);
         for (file, text) in expected.files_of(name).0 {
             if is_withheld(&text) && found.0.get(&file) != Some(&text) {
-                session.warn_once(&format!(
+                session.warn(&format!(
                     "neither {name} nor this machine has the recorded version of {file}. Apply it again from its source: `deployinator hosts configure {file} --host {name}`"
                 ));
             }
         }
+    }
+}
+
+/// Names the roles and directives that this machine has, and that a rebuild on another machine
+/// lacks. This machine's record is about to be replaced, and may have the last trace of them.
+pub(crate) fn rebuild(session: &Session, own: &FleetRecord, current: &FleetRecord) {
+    let has_old_host = own.hosts.iter().any(|host| current.host(&host.name).is_some());
+    if !current.was_rebuilt || (own.was_rebuilt && has_old_host) {
+        return;
+    }
+    let differences = view::differences(own, current);
+    let lines = view::describe(differences.iter().filter(|it| it.grants_access()));
+    if !own.hosts.is_empty() && !lines.is_empty() {
+        session.warn(&format!(
+            "the rebuilt fleet has other roles or directives than this machine last saw. Repeat any change that you made after the backup:\n  {}",
+            lines.join("\n  ")
+        ));
     }
 }
 
@@ -62,5 +81,5 @@ pub(super) fn outdated(
             lines.push(format!("{name} may run the removed {service} again. To stop it: `deployinator remove {service} --host {name}`"));
         }
     }
-    session.warn_once(&lines.join("\n  "));
+    session.warn(&lines.join("\n  "));
 }

@@ -26,6 +26,8 @@ use crate::{
 };
 
 pub(crate) const SPARE_FILE: &str = "record.json";
+/// In an agent's state directory. The agent takes a site's domain from it, for its probe.
+pub(crate) const SITES_FILE: &str = "sites.json";
 const DAMAGED_FILE: &str = "record.damaged.json";
 const HOST_PATH: &str = "/var/lib/deployinator/record.json";
 const VERSION: u64 = 1;
@@ -41,7 +43,7 @@ pub(crate) fn spare(session: &Session) -> Result<Option<FleetRecord>, Failure> {
     let record =
         FleetRecord::decode(&text).map_err(|cause| Failure::new(Exit::Rejected, cause, None))?;
     if record.is_none() {
-        session.warn_once(&format!(
+        session.warn(&format!(
             "{} is damaged, and is ignored. Saving the fleet's record renames it to {DAMAGED_FILE}",
             file.display()
         ));
@@ -78,6 +80,19 @@ impl FleetRecord {
 
     pub(crate) fn encode(&self) -> String {
         json!({ "version": VERSION, "record": self }).to_string()
+    }
+
+    /// The content of [`SITES_FILE`].
+    pub(crate) fn sites_json(&self) -> String {
+        let sites = self.served_sites().map(|it| &it.options).map(|site| {
+            let (domains, features) = (&site.domains, &site.features);
+            let redirects = &features.redirects;
+            (
+                &site.service,
+                json!({ "domains": domains, "redirects": redirects, "hold": features.hold }),
+            )
+        });
+        json!(sites.collect::<BTreeMap<_, _>>()).to_string()
     }
 
     fn all_files(&mut self) -> impl Iterator<Item = (&String, &mut String)> {
@@ -181,12 +196,14 @@ impl Transaction {
             hosts.iter().filter(|it| it.is_set_up(ca.as_deref())).collect();
         let mut voters = members.clone();
         voters.retain(|host| session.members.is_err() || session.is_member(&host.name()));
-        let mut stored = FleetRecord::choose(spare(session)?, &voters);
+        let own = spare(session)?;
+        let mut stored = FleetRecord::choose(own.clone(), &voters);
+        own.iter().for_each(|own| report::rebuild(session, own, &stored));
         stored.resolve_conflict(&voters, None)?;
         let chosen = stored.serial;
         for host in voters {
             if let Some(copy) = host.facts.record.as_ref().filter(|it| it.serial > stored.serial) {
-                session.warn_once(&format!(
+                session.warn(&format!(
                     "most hosts lack the newer record of {}, so each keeps its own settings. Compare them: `deployinator setup --export`", host.name()
                 ));
                 stored.take_directives(copy);
@@ -304,10 +321,7 @@ impl Transaction {
         record: &FleetRecord,
         is_final: bool,
     ) -> Result<(), Failure> {
-        let sites = record.served_sites().map(|it| &it.options).map(|site| {
-            (&site.service, json!({ "domains": site.domains, "hold": site.features.hold }))
-        });
-        let sites = json!(sites.collect::<BTreeMap<_, _>>()).to_string();
+        let sites = record.sites_json();
         // The final claim stops a command that inspected the hosts while this one changed them.
         let claim = format!(
             "{}{:x}",
@@ -317,7 +331,7 @@ impl Transaction {
 
         for host in self.hosts.iter_mut().filter(|host| record.host(&host.name()).is_some()) {
             let copy = record.copy_for(&host.name());
-            let sites_path = format!("{}/sites.json", copy.files_of(&host.name()).state_dir());
+            let sites_path = format!("{}/{SITES_FILE}", copy.files_of(&host.name()).state_dir());
             let text = copy.encode();
             let mut requests = vec![Request::Claim(&claim)];
             // The agent creates its state directory.
@@ -331,7 +345,7 @@ impl Transaction {
             match session.run(&host.ssh, "save the fleet's record", &requests) {
                 // A full disk must not block the commands that free or remove the host.
                 Err(error) if error.fault == crate::ssh::Fault::Write => {
-                    session.warn_once(&Failure::from(error).text);
+                    session.warn(&Failure::from(error).text);
                 }
                 result => drop(result?),
             }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use api::Failure;
-use model::HostId;
+use model::{HostId, ServiceName};
 
 use super::{
     caddy::Caddy,
@@ -168,6 +168,18 @@ impl Facts {
     /// The fleet's name in the host's configuration.
     pub(crate) fn fleet(&self) -> Option<String> {
         Some(self.files.value(&["cluster", "name"])?.as_str()?.to_owned())
+    }
+
+    /// The service's account, if it is named after a service as `setup` names them: `web` or `web-2`.
+    /// Any other name is the user's choice.
+    #[must_use]
+    pub fn derived_account(&self, service: &ServiceName) -> Option<String> {
+        let user = self.files.service_value(service, &["user"])?.as_str()?.to_owned();
+        let numbered = user.rsplit_once('-').filter(|(_, number)| number.parse::<u32>().is_ok());
+        let is_source = |name: &ServiceName| {
+            name.as_str() == user || numbered.is_some_and(|(base, _)| name.as_str() == base)
+        };
+        self.record.as_ref()?.services.keys().any(is_source).then_some(user)
     }
 
     pub fn parse(report: &Report) -> Result<Self, String> {

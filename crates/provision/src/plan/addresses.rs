@@ -8,10 +8,7 @@ use std::{
 use api::Failure;
 
 use super::{Inventory, Planner, checks::invalid};
-use crate::{
-    inspect::facts::Host,
-    record::files::{CONFIG_DIR, HOST_FILE},
-};
+use crate::inspect::facts::Host;
 
 const CHOOSE_ADDRESSES: &str =
     "name the addresses at which the hosts reach each other, in order: `--address IP,IP`";
@@ -117,16 +114,15 @@ fn configured_address(host: &Host) -> Result<SocketAddr, Failure> {
     let address = files
         .address()
         .ok_or_else(|| invalid(host, &files.settings().err().unwrap_or_default()))?;
+    // Except in a rebuild, the host has moved by now.
     if host.requested_address.is_some_and(|requested| requested != address.ip()) {
-        let next = format!(
-            "to move it, edit its address in {CONFIG_DIR}/{HOST_FILE} and stop its agent first"
-        );
-        return Err(host.refusal(&format!("its agent is already configured for {address}"), &next));
+        let next = "omit --address; once this command has finished, `deployinator setup HOST --address IP` moves it";
+        return Err(host.refusal(&format!("its agent is already configured for {address}"), next));
     }
     Ok(address)
 }
 
-pub(super) fn check_inventory(inventory: &Inventory) -> Result<(), Failure> {
+pub(crate) fn check_inventory(inventory: &Inventory) -> Result<(), Failure> {
     for (index, (name, address)) in inventory.iter().enumerate() {
         for (other, other_address) in &inventory[..index] {
             let (cause, next) = if name == other {

@@ -41,6 +41,8 @@ pub(crate) struct HostSetup {
     /// The host from which the shared files are copied.
     pub(crate) copied_from: Option<HostId>,
     pub(crate) warnings: Vec<String>,
+    /// The summary's lines about the accounts of its services.
+    pub(crate) notes: Vec<String>,
 }
 
 impl Edit {

@@ -142,7 +142,10 @@ impl Planner {
             let text = format!(
                 "{name} cannot listen on port {port}, because Caddy or another program does"
             );
-            return Err(Failure::rejected(text, "choose a free one, such as `--port 8080`"));
+            return Err(Failure::rejected(
+                text,
+                "choose a port that is free on its hosts, and pass it with `--port`",
+            ));
         }
         Ok(port)
     }

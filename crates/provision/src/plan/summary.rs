@@ -44,6 +44,7 @@ pub(crate) fn dry_run(local: &LocalState, planner: &Planner, plan: &Plan) -> Sum
         let rules = firewalls::commands(plan).into_iter().filter(|_| plan.setup.opens_ports);
         details.extend(rules.chain(caddy).chain(steps(plan)).map(|step| format!("  {step}")));
     }
+    details.extend_from_slice(&plan.service_notes);
     details.extend_from_slice(standby_notes);
     details.extend(fast.iter().map(|name| {
         let extra = if probation.contains(name) { " and a probation" } else { "" };
@@ -159,6 +160,7 @@ pub(crate) fn ready(
     details.extend(sites);
     details.extend_from_slice(&planner.findings.kept);
     details.extend_from_slice(&planner.findings.closed_ports);
+    details.extend_from_slice(&plan.service_notes);
     details.extend_from_slice(&plan.standby_notes);
     if plans.iter().any(|plan| plan.host.is_new()) {
         details.extend([

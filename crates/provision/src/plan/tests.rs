@@ -1,9 +1,11 @@
 use api::Exit;
 use clap::Parser;
+use model::definition::Definition;
 
 use super::*;
 use crate::{apply::programs::Build, edit::from_file, inspect::facts::Facts};
 
+mod applications;
 mod data;
 mod fronts;
 mod network;
@@ -11,6 +13,8 @@ mod record;
 mod sites;
 
 const WEB: &str = "--service web --port 8080 --probe /healthz";
+/// Begins options that really name no host.
+const NO_HOSTS: &str = "--yes";
 const WEB_FILE: &str = "40-service-web.toml";
 
 #[derive(Parser)]
@@ -29,6 +33,8 @@ struct Fleet {
     findings: Findings,
     record: FleetRecord,
     file: Option<FleetFile>,
+    /// That of the current folder.
+    manifest: Definition,
 }
 
 impl Fleet {
@@ -64,10 +70,17 @@ impl Fleet {
 
     fn whole_plan(&self, options: &str) -> Result<Plan, Failure> {
         // Options that name no host apply to all.
-        let named = self.hosts.iter().filter(|_| !options.starts_with('h'));
+        let named = self
+            .hosts
+            .iter()
+            .filter(|_| !options.starts_with('h') && !options.starts_with(NO_HOSTS));
         let hosts: Vec<String> = named.map(|host| host.ssh.to_string()).collect();
         let line = format!("setup {} {options}", hosts.join(" "));
-        let args = Arguments::parse_from(line.split_whitespace()).setup;
+        let mut args = Arguments::parse_from(line.split_whitespace()).setup;
+        args.manifest = self.manifest.clone();
+        if !self.formed && self.file.is_none() {
+            args.imply_services();
+        }
         let stored = self.imported();
         let mut sites = Vec::from_iter(SiteRequest::from_flags(&args, &stored)?);
         if let Some(file) = &self.file {
@@ -80,7 +93,7 @@ impl Fleet {
                 request.fronts.push(self.hosts[0].name());
             }
         }
-        Planner {
+        let mut planner = Planner {
             transaction: Transaction {
                 imported: stored.clone(),
                 record: stored,
@@ -99,8 +112,9 @@ impl Fleet {
             members: self.members.clone(),
             programs: Programs(vec![Build { processor: Some("x86_64"), programs: Vec::new() }]),
             hosts: self.hosts.clone(),
-        }
-        .plan()
+        };
+        planner.imply_hosts();
+        planner.plan()
     }
 
     fn imported(&self) -> FleetRecord {

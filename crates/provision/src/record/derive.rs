@@ -38,7 +38,7 @@ impl FleetRecord {
         files
     }
 
-    fn https_file(&self, name: &ServiceName, service: &ServiceRecord) -> Option<String> {
+    pub(super) fn https_file(&self, name: &ServiceName, service: &ServiceRecord) -> Option<String> {
         let Ports { port, beside, check, is_fast, falls_back } = service.ports?;
         let is_front = |host: &HostId| service.site.iter().any(|site| site.fronts.contains(host));
         let fronts = self.hosts.iter().filter(|host| is_front(&host.name));

@@ -130,6 +130,10 @@ impl ConfigFiles {
             .ok()
     }
 
+    pub(crate) fn listen_address(&self) -> Option<SocketAddr> {
+        self.value(&["agent", "listen"])?.as_str()?.parse().ok()
+    }
+
     pub fn state_dir(&self) -> String {
         let configured = self.value(&["agent", "state_dir"]);
         configured.as_ref().and_then(Value::as_str).unwrap_or(DEFAULT_STATE_DIR).to_owned()
@@ -188,6 +192,20 @@ impl ConfigFiles {
         values
             .filter_map(|value| value.as_str().filter(|it| it.starts_with('/')).map(str::to_owned))
             .collect()
+    }
+
+    /// Unlike [`Self::paths`], this has optional files, mounts and files with headers, and lacks
+    /// the folders that a new host can do without.
+    pub(super) fn needed_paths(&self) -> BTreeSet<String> {
+        const UNNEEDED: [&str; 5] = [".path", ".sources", ".state_dir", ".first_policy", ".tls"];
+        let mut keys = self.keys();
+        keys.retain(|key, _| {
+            !key.contains(".environment.") && !UNNEEDED.iter().any(|end| key.ends_with(end))
+        });
+        let strings = keys.values().flat_map(|value| value.split(['"', '\'']));
+        let words =
+            strings.filter_map(|text| text.trim_start_matches('-').split([':', ' ']).next());
+        words.filter(|word| word.starts_with('/')).map(str::to_owned).collect()
     }
 
     /// The keys that `after` adds, removes or changes.
@@ -475,7 +493,12 @@ hosts = [
 {hosts}]
 "#
     );
-    format!("{}\n{body}", checksum_line(&body))
+    with_checksum(&body)
+}
+
+/// Marks the text of an inventory as unedited.
+pub(crate) fn with_checksum(body: &str) -> String {
+    format!("{}\n{body}", checksum_line(body))
 }
 
 /// Whether the text is exactly as [`inventory`] wrote it.
@@ -483,11 +506,14 @@ pub fn is_unedited(text: &str) -> bool {
     text.split_once('\n').is_some_and(|(first, body)| first == checksum_line(body))
 }
 
-/// The checksum comment for `body`. Uses FNV-1a, which is the same in every build, unlike the
-/// standard library's hash.
 fn checksum_line(body: &str) -> String {
-    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    format!("# checksum: {:016x}", body.bytes().fold(0xcbf2_9ce4_8422_2325, step))
+    format!("# checksum: {}", checksum(body.as_bytes()))
+}
+
+/// FNV-1a, which is the same in every build, unlike the standard library's hash.
+pub(crate) fn checksum(bytes: &[u8]) -> String {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    format!("{:016x}", bytes.iter().fold(0xcbf2_9ce4_8422_2325, step))
 }
 
 #[cfg(test)]
@@ -513,6 +539,15 @@ mod tests {
                     [notify.team]\nurl_file = '/etc/url'";
         let paths = ConfigFiles([("a.toml".to_owned(), text.to_owned())].into()).paths();
         assert_eq!(Vec::from_iter(paths), ["/etc/url", "/etc/web.env"]);
+    }
+
+    #[test]
+    fn needed_paths_include_optional_files_mounts_and_headers() {
+        let text = "store.headers = [{ url = 'https://a/b', file = '/etc/headers' }]\n[service.web]\n\
+                    environment_files = ['-/etc/web.env']\nmounts = ['/srv/maps:/maps:rw']\n\
+                    sources = ['/srv/releases']\nenvironment.HOME = '/srv'\nprobe.path = '/up'";
+        let paths = ConfigFiles([("a.toml".to_owned(), text.to_owned())].into()).needed_paths();
+        assert_eq!(Vec::from_iter(paths), ["/etc/headers", "/etc/web.env", "/srv/maps"]);
     }
 
     #[test]

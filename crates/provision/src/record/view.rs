@@ -45,13 +45,17 @@ impl Difference {
         key.starts_with("people.") || key.starts_with("access.") || key.ends_with(".directives")
     }
 
+    pub(crate) fn is_address(&self) -> bool {
+        ["agent.listen", "agent.advertise"].contains(&self.place.0.as_str())
+    }
+
     fn id(&self) -> String {
         format!("{}@{}", self.place.0, join(&self.place.1))
     }
 }
 
 pub(crate) fn digest(content: &(impl AsRef<[u8]> + ?Sized)) -> String {
-    Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+    ports::format::hex(&Sha256::digest(content))
 }
 
 impl FleetRecord {

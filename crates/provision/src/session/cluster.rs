@@ -88,6 +88,9 @@ async fn check_ready(client: &Client, hosts: &[&Settings]) -> Result<(), String>
         if host.quiet_ms.is_none() || cluster.silent.contains(&name) {
             return Err(format!("{name} does not report to the leader"));
         }
+        if host.address.parse().is_ok_and(|at: SocketAddr| at != settings.agent.advertise) {
+            return Err(format!("the cluster still has {name} at {}", host.address));
+        }
         for service in settings.services.keys() {
             if status.service(service.as_str()).and_then(|service| service.host(&name)).is_none() {
                 return Err(format!("the agent of {name} has not loaded the service {service}"));

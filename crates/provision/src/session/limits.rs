@@ -117,7 +117,7 @@ impl Session {
         let text = |policy: &_| self.frontend.policy_text(policy);
         if let Err(failure) = Box::pin(remember(&self.local.folder, &self.client, true, text)).await
         {
-            self.warn_once(&warning(&failure));
+            self.warn(&warning(&failure));
         }
     }
 
@@ -170,7 +170,7 @@ impl Session {
             }
         };
         if locks_out {
-            self.warn_once(&format!(
+            self.warn(&format!(
                 "the ban of {ban} is not restored, because it would lock out you or a current host"
             ));
         }
@@ -257,8 +257,7 @@ pub(crate) fn describe(folder: &Path, record: &FleetRecord) -> Result<Vec<String
     }
     for name in record.current_services() {
         let Some(seen) = last_policy(folder, record, name)? else { continue };
-        let when =
-            if seen.seen_at_ms == 0 { format!("at least {saved}") } else { age(seen.seen_at_ms) };
+        let when = if seen.seen_at_ms == 0 { saved.clone() } else { age(seen.seen_at_ms) };
         lines.push(format!("gates of {name}, seen {when}: {}", gates(&seen)));
         let own: Option<SeenPolicy> = read(&policy_file(folder, name))?;
         if let Some(other) = own.as_ref().map(gates).filter(|it| *it != gates(&seen)) {

@@ -25,6 +25,8 @@ pub enum Request<'a> {
     SetLogAside(String),
     /// Reports the path if it is a regular file.
     FindFile(&'a str),
+    /// Likewise, if Caddy's account may read the file.
+    FindCaddyFile(&'a str),
     /// Reports a file's `content`, if it exists.
     Read(String),
     /// Reports the `free` KiB for a state directory that may not exist, and whether it has `data`.
@@ -100,6 +102,8 @@ pub enum Request<'a> {
     ReloadCaddy {
         starts: bool,
     },
+    /// Only after [`Self::CheckCaddy`], because a Caddy with bad files does not start again.
+    RestartCaddy,
     /// Creates the folders of the sites' logs, and lets Caddy check its files.
     CheckCaddy,
     /// Ends the state "reloading", in which a rejected reload leaves Caddy's unit.
@@ -201,6 +205,7 @@ impl<'a> Request<'a> {
             Self::Read(path) => line("read", path),
             Self::InspectDisk(path) => line("inspect-disk", path),
             Self::FindFile(path) => line("find-file", path),
+            Self::FindCaddyFile(path) => line("find-caddy-file", path),
             Self::Write { path, .. } => line("write", path),
             Self::MakeFolder(path, mode) => line("make-folder", &format!("{mode:o} {path}")),
             Self::Remove(path) => line("remove", path),
@@ -234,6 +239,7 @@ impl<'a> Request<'a> {
             Self::ImportSites => line("import-sites", ""),
             Self::RemoveImport => line("remove-import", ""),
             Self::ReloadCaddy { starts } => line("reload-caddy", flag(*starts, "start")),
+            Self::RestartCaddy => line("restart-caddy", ""),
             Self::CheckCaddy => line("check-caddy", ""),
             Self::EndCaddyReload => line("end-caddy-reload", ""),
             Self::ReadAccessLog { service, min_status, count } => {

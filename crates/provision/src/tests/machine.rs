@@ -1,6 +1,9 @@
 //! A host in memory. A test in `ssh.rs` compares it with the real script.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use model::forming::{self, FormingState};
 
@@ -12,16 +15,21 @@ use crate::{
 };
 
 pub(super) const CLUSTER: &str = "c1";
+pub(super) const SITES_PATH: &str = "/var/lib/deployinator/sites.json";
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Machine {
     pub(super) number: usize,
     pub(super) is_off: bool,
+    /// Replaces the address that follows from its number.
+    pub(super) new_address: Option<IpAddr>,
     pub(super) disk: BTreeMap<String, String>,
     /// The files that the running agent has loaded.
     pub(super) agent: Option<ConfigFiles>,
     /// The files that Caddy has loaded.
     pub(super) caddy: BTreeMap<String, String>,
+    /// The file with the sites, as it was when the agent last loaded its files.
+    pub(super) sites_at_load: Option<String>,
     accounts: BTreeSet<String>,
     claim: String,
     is_refresh_due: bool,
@@ -42,6 +50,16 @@ impl Machine {
         Self { number, ..Self::default() }
     }
 
+    pub(super) fn address(&self) -> IpAddr {
+        self.new_address.unwrap_or_else(|| format!("192.0.2.{}", self.number).parse().unwrap())
+    }
+
+    /// An agent cannot run at an address that its machine lacks.
+    pub(super) fn is_running(&self) -> bool {
+        let configured = self.agent.as_ref().and_then(ConfigFiles::address);
+        configured.is_some_and(|at| self.new_address.is_none_or(|ip| ip == at.ip()))
+    }
+
     pub(super) fn folder(&self, folder: &str) -> BTreeMap<String, String> {
         let prefix = format!("{folder}/");
         let files = self.disk.iter().filter_map(|(path, text)| {
@@ -55,7 +73,13 @@ impl Machine {
         let absolute = |path: &str| path.trim_start_matches('.').to_owned();
         match request {
             Request::Inspect => return Some(self.inspect()),
-            Request::InspectState(_) => return Some(self.inspect_state()),
+            Request::InspectState(_) if self.agent.is_some() => return Some(self.inspect_state()),
+            Request::FindFile(path) | Request::FindCaddyFile(path)
+                if self.disk.contains_key(*path) =>
+            {
+                return Some(report("found", path));
+            }
+            Request::InspectDisk(_) => return Some(report("free", "9000000")),
             Request::Write { path, content, .. } => {
                 self.disk.insert(absolute(path), String::from_utf8(content.to_vec()).unwrap());
             }
@@ -82,6 +106,7 @@ impl Machine {
             Request::Refresh { .. } if !self.is_refresh_due => (),
             Request::Refresh { .. } | Request::Activate => {
                 self.agent = Some(ConfigFiles(self.folder(CONFIG_DIR)));
+                self.sites_at_load = self.disk.get(SITES_PATH).cloned();
                 self.is_refresh_due = false;
             }
             Request::ReloadCaddy { .. } => self.caddy = self.folder(SITES_DIR),
@@ -115,13 +140,15 @@ impl Machine {
         // With this version, `setup` sets no policy, which the scripted cluster would not store.
         let mut text = report("version", "deployinatord 0.4.0")
             + &report("system", "Linux")
-            + &report("connection", &format!("192.0.2.99 1 192.0.2.{} 22", self.number))
+            + &report("connection", &format!("192.0.2.99 1 {} 22", self.address()))
             + &report("claim", &self.claim)
             + &report("caddy", "v2.9.1")
             + &report("caddy-command", CADDYFILE)
             + &report("caddyfile", &hex(OWN_CADDYFILE));
         text.extend(["systemd", "useradd", "openssl", "caddy-running"].map(|key| report(key, "")));
-        text.extend(self.agent.as_ref().map(|_| report("state", "") + &report("running", "")));
+        text.extend(self.agent.as_ref().map(|_| report("state", "")));
+        text.extend(self.is_running().then(|| report("running", "")));
+        text.extend(self.new_address.map(|ip| report("addresses", &format!("{ip}=eth0"))));
         let accounts = Vec::from_iter(self.accounts.iter().cloned());
         text += &report("accounts", &format!("{}:900", accounts.join(":900 ")));
         text += &report("own-accounts", &accounts.join(" "));

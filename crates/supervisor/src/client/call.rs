@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use crate::{
-    protocol::{Hello, LINE_LIMIT_BYTES, Reply, Request, VERSION, Welcome},
+    protocol::{Hello, KeeperReply, KeeperRequest, LINE_LIMIT_BYTES, VERSION, Welcome},
     socket::SocketPath,
 };
 
@@ -32,9 +32,9 @@ pub(super) async fn connect(dir: &Path) -> io::Result<UnixStream> {
 /// Sends one request. Returns the path of the keeper's executable, and the reply.
 pub(super) async fn exchange(
     stream: UnixStream,
-    request: &Request,
+    request: &KeeperRequest,
     log_limit_bytes: u64,
-) -> Result<(PathBuf, Reply), CallError> {
+) -> Result<(PathBuf, KeeperReply), CallError> {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
     let mut lines = encode_line(&Hello { version: VERSION, log_limit_bytes })?;

@@ -9,7 +9,7 @@ use ports::supervisor::SupervisorError;
 use tokio::{net::UnixStream, time::timeout};
 
 use super::{KeeperClient, REQUEST_TIMEOUT, call};
-use crate::protocol::{Reply, Request};
+use crate::protocol::{KeeperReply, KeeperRequest};
 
 impl KeeperClient {
     /// Retires the keeper if it is idle and runs a different executable.
@@ -17,7 +17,8 @@ impl KeeperClient {
         let Some(wanted) = &self.options.program else { return };
         let Ok(stream) = call::connect(&self.options.dir).await else { return };
         let pid = pid(&stream);
-        let observed = call::exchange(stream, &Request::Observe, self.options.log_limit_bytes);
+        let observed =
+            call::exchange(stream, &KeeperRequest::Observe, self.options.log_limit_bytes);
         if let Ok(Ok((reported, _))) = timeout(REQUEST_TIMEOUT, observed).await
             && runs_other_executable(pid, &reported, wanted)
         {
@@ -34,8 +35,8 @@ impl KeeperClient {
     pub(super) async fn send_start(
         &self,
         attempted: &str,
-        request: &Request,
-    ) -> Result<Reply, SupervisorError> {
+        request: &KeeperRequest,
+    ) -> Result<KeeperReply, SupervisorError> {
         let reply = self.send(attempted, request, REQUEST_TIMEOUT).await?;
         if reply.is_unknown() && self.retire().await.is_ok() {
             tracing::info!("replaced a supervisor that does not support the request");

@@ -84,7 +84,7 @@ impl Scratch {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let disk = statvfs(dir)?;
         // Btrfs reports no inodes at all.
-        if disk.f_bavail * disk.f_frsize < MIN_FREE_BYTES
+        if atomicfile::free_bytes(&disk) < MIN_FREE_BYTES
             || (disk.f_files > 0 && disk.f_favail < MIN_FREE_INODES)
         {
             return Err(ErrorKind::StorageFull.into());

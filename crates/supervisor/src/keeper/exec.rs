@@ -30,7 +30,7 @@ use crate::{
     environment,
     limits::{self, LimitsGuard},
     processes::{self, Identity},
-    protocol::Reply,
+    protocol::KeeperReply,
 };
 
 /// A program's standard streams and notify socket.
@@ -56,16 +56,17 @@ pub(super) fn start(
     environment: &BTreeMap<String, String>,
     group: Option<&Group>,
     streams: Streams,
-) -> Result<Identity, Reply> {
+) -> Result<Identity, KeeperReply> {
     let attempted = format!("start {}", launch.program.display());
     let limits = &launch.options.limits;
     let extra = if launch.options.container.is_some() { container::START_PROCESSES } else { 0 };
     let startup_limits = Limits { processes: limits.processes.map(|max| max + extra), ..*limits };
-    let limits_guard = LimitsGuard::apply(limits).map_err(|e| Reply::fault(&attempted, &e))?;
+    let limits_guard =
+        LimitsGuard::apply(limits).map_err(|e| KeeperReply::fault(&attempted, &e))?;
     let cgroup_guard = group
         .map(|group| enter(group, &startup_limits))
         .transpose()
-        .map_err(|e| Reply::fault(&attempted, &e))?;
+        .map_err(|e| KeeperReply::fault(&attempted, &e))?;
     let cgroup_limits_pids = group.is_some_and(Group::limits_pids);
     let spawned = match &launch.options.container {
         Some(container) => {
@@ -88,7 +89,7 @@ pub(super) fn start(
         tracing::warn!(%error, "failed to restore the cgroup's limits after the supervisor left it");
     }
     let pid = spawned.map_err(|source| spawn_error(launch, &attempted, &source))?;
-    let pid = pid.map_err(|problem| Reply::Fault {
+    let pid = pid.map_err(|problem| KeeperReply::Fault {
         permanent: true,
         attempted: attempted.clone(),
         problem,
@@ -107,7 +108,7 @@ pub(super) fn start(
         if let Some(pid) = Pid::from_raw(pid.cast_signed()) {
             let _ = rustix::process::kill_process_group(pid, Signal::KILL);
         }
-        Reply::fault(&attempted, &e)
+        KeeperReply::fault(&attempted, &e)
     })
 }
 
@@ -162,26 +163,26 @@ pub(super) fn prepare(launch: &Launch) -> Result<BTreeMap<String, String>, Strin
 
 /// Classifies a spawn error. An account's lack of permission is a fault of the host, not of the
 /// release.
-fn spawn_error(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
+fn spawn_error(launch: &Launch, attempted: &str, source: &io::Error) -> KeeperReply {
     let denied = source.kind() == io::ErrorKind::PermissionDenied;
     if let Some(account) = launch.options.account.as_ref().filter(|_| denied)
         && let Some(problem) = [&launch.working_directory, &launch.program]
             .into_iter()
             .find_map(|path| account::access_problem(account, path))
     {
-        return Reply::Fault { permanent: true, attempted: attempted.to_owned(), problem };
+        return KeeperReply::Fault { permanent: true, attempted: attempted.to_owned(), problem };
     }
     if is_resource_exhausted(source) || launch.options.container.is_some() {
         // Exhausted resources, an oversized environment and a failure to start init count as faults
         // of the host, not of the release.
         let permanent = source.kind() == io::ErrorKind::ArgumentListTooLong;
-        return Reply::Fault {
+        return KeeperReply::Fault {
             permanent,
             attempted: attempted.to_owned(),
             problem: source.to_string(),
         };
     }
-    Reply::Exec {
+    KeeperReply::Exec {
         program: launch.program.clone(),
         os_error: source.raw_os_error(),
         problem: source.to_string(),

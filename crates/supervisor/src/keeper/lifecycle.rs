@@ -15,7 +15,7 @@ use super::{
     exec,
     state::{Event, Keeper},
 };
-use crate::{logs::Writer, protocol::Reply, record::Stage};
+use crate::{logs::Writer, protocol::KeeperReply, record::Stage};
 
 /// How often to check for remaining processes during a stop.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -210,7 +210,8 @@ impl Keeper {
     /// If the start fails, the service counts as ended with `exit`.
     async fn start_again(&mut self, exit: Exit) {
         let cleared = self.kill_remaining(Writer::Service).await;
-        let cleanup = cleared.map_err(|e| Reply::fault("clear what an earlier process left", &e));
+        let cleanup =
+            cleared.map_err(|e| KeeperReply::fault("clear what an earlier process left", &e));
         if let Err(refusal) = cleanup.and_then(|()| self.start_run(Writer::Service)) {
             tracing::warn!(?refusal, "failed to restart the service");
             if let Some(service) = &mut self.record.service {
@@ -297,7 +298,7 @@ impl Keeper {
     pub(super) fn is_done(&mut self) -> bool {
         if !self.quit_waiters.is_empty() && self.is_idle() {
             for reply in self.quit_waiters.drain(..) {
-                let _ = reply.send(Reply::Leaving);
+                let _ = reply.send(KeeperReply::Leaving);
             }
             self.exiting = true;
         }

@@ -1,4 +1,9 @@
-//! The keeper's request handlers.
+//! The keeper's request handlers. The keeper is the parent process of a service and its migration.
+//!
+//! Both locks are enforced here for the last time. A request to start or stop a program carries the
+//! fence of its lock, and the keeper refuses a fence that is older than the newest on its disk. The
+//! two locks have separate fences: `Writer::Service` selects that of the upgrade lock, and
+//! `Writer::Migration` that of the migration lock.
 
 use std::{
     io,
@@ -17,8 +22,8 @@ use super::{held_socket::HeldSocket, state::Keeper};
 use crate::{
     logs::Writer,
     processes,
-    protocol::{Reply, Request},
-    record::{NotifyState, Run, Service, Stage},
+    protocol::{KeeperReply, KeeperRequest},
+    record::{NotifyState, Run, ServiceRecord, Stage},
 };
 
 /// The maximum grace period of a stop.
@@ -26,36 +31,42 @@ const MAX_GRACE: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Keeper {
     /// Handles a request. The reply to a stop is deferred until all processes have exited.
-    pub(super) async fn handle_request(&mut self, request: Request, reply: oneshot::Sender<Reply>) {
+    pub(super) async fn handle_request(
+        &mut self,
+        request: KeeperRequest,
+        reply: oneshot::Sender<KeeperReply>,
+    ) {
         let answer = match request {
-            Request::Start(launch) | Request::StartWithOptions(launch) => {
+            KeeperRequest::Start(launch) | KeeperRequest::StartWithOptions(launch) => {
                 self.start(*launch, false).await
             }
-            Request::Rescue(launch) => self.rescue(*launch).await,
-            Request::CloseSocket => {
+            KeeperRequest::Rescue(launch) => self.rescue(*launch).await,
+            KeeperRequest::CloseSocket => {
                 self.socket = HeldSocket::default();
                 Ok(self.observation_reply())
             }
-            Request::KeepRunning { fence, auto_restart } => self.keep_running(fence, auto_restart),
-            Request::Migrate(launch) | Request::MigrateWithOptions(launch) => {
+            KeeperRequest::KeepRunning { fence, auto_restart } => {
+                self.keep_running(fence, auto_restart)
+            }
+            KeeperRequest::Migrate(launch) | KeeperRequest::MigrateWithOptions(launch) => {
                 self.migrate(*launch).await
             }
-            Request::Stop { fence, grace } => {
+            KeeperRequest::Stop { fence, grace } => {
                 return self.stop(Writer::Service, fence, grace, reply).await;
             }
-            Request::StopMigration { fence, grace } => {
+            KeeperRequest::StopMigration { fence, grace } => {
                 return self.stop(Writer::Migration, fence, grace, reply).await;
             }
-            Request::Quit { grace } => return self.quit(grace, reply).await,
-            Request::Tail { fence, migration, limit } => {
+            KeeperRequest::Quit { grace } => return self.quit(grace, reply).await,
+            KeeperRequest::Tail { fence, migration, limit } => {
                 let writer = if migration { Writer::Migration } else { Writer::Service };
                 let read = self.logs.tail(writer, fence, limit);
-                read.map(Reply::Tail)
-                    .map_err(|e| Reply::fault(format!("read the log of {fence}"), &e))
+                read.map(KeeperReply::Tail)
+                    .map_err(|e| KeeperReply::fault(format!("read the log of {fence}"), &e))
             }
-            Request::Retire => self.retire(),
-            // The connection task normally serves these itself.
-            Request::Observe | Request::Changed { .. } => Ok(self.observation_reply()),
+            KeeperRequest::Retire => self.retire(),
+            // The connection task normally serves these two requests itself.
+            KeeperRequest::Observe | KeeperRequest::Changed { .. } => Ok(self.observation_reply()),
         };
         // A client that has disconnected will retry.
         let _ = reply.send(answer.unwrap_or_else(|refusal| refusal));
@@ -63,14 +74,19 @@ impl Keeper {
 
     /// Starts the release that was serving before a reboot. Does nothing if the record already has
     /// a service.
-    async fn rescue(&mut self, launch: Launch) -> Result<Reply, Reply> {
+    async fn rescue(&mut self, launch: Launch) -> Result<KeeperReply, KeeperReply> {
         if self.record.service.is_some() {
             return Ok(self.observation_reply());
         }
         self.start(launch, true).await
     }
 
-    async fn start(&mut self, mut launch: Launch, is_rescue: bool) -> Result<Reply, Reply> {
+    /// Starts the service. A repeated request for the running process changes nothing.
+    async fn start(
+        &mut self,
+        mut launch: Launch,
+        is_rescue: bool,
+    ) -> Result<KeeperReply, KeeperReply> {
         self.check_fence(Writer::Service, launch.fence)?;
         self.check_not_exiting(&launch)?;
         if let Some(reply) = self.check_running(Writer::Service, &launch)? {
@@ -79,13 +95,13 @@ impl Keeper {
 
         self.kill_remaining(Writer::Service)
             .await
-            .map_err(|e| Reply::fault("clear what an earlier process left", &e))?;
+            .map_err(|e| KeeperReply::fault("clear what an earlier process left", &e))?;
         self.service.reset_backoff();
         // The fence is persisted with the run, before the program starts.
         *self.newest_fence(Writer::Service) = Some(launch.fence);
         let kill_mode = std::mem::take(&mut launch.options.kill_mode);
         let run = Run { launch, stage: Stage::Spawning { session: 0, ticks: 0 } };
-        let before = self.record.service.replace(Service {
+        let before = self.record.service.replace(ServiceRecord {
             run,
             auto_restart: is_rescue,
             restarts: 0,
@@ -98,7 +114,8 @@ impl Keeper {
         if let Err(refusal) = &started {
             // A failed exec leaves the service stopped. Any other fault restores the previous
             // state.
-            self.record.service = if matches!(refusal, Reply::Exec { .. }) { None } else { before };
+            self.record.service =
+                if matches!(refusal, KeeperReply::Exec { .. }) { None } else { before };
             if self.record.service.as_ref().is_some_and(|service| service.auto_restart) {
                 self.service.schedule_restart(Instant::now());
             }
@@ -107,7 +124,9 @@ impl Keeper {
         started.map(|_| self.observation_reply())
     }
 
-    async fn migrate(&mut self, launch: Launch) -> Result<Reply, Reply> {
+    /// Starts a migration at most once per fence (P2). The run is on disk before the program
+    /// starts, so a repeated request gets that run's state, even after a crash.
+    async fn migrate(&mut self, launch: Launch) -> Result<KeeperReply, KeeperReply> {
         self.check_fence(Writer::Migration, launch.fence)?;
         if let Some(reply) = self.check_running(Writer::Migration, &launch)? {
             return Ok(reply);
@@ -118,7 +137,7 @@ impl Keeper {
             if last.launch.release == launch.release {
                 return Ok(self.observation_reply());
             }
-            return Err(Reply::Occupied {
+            return Err(KeeperReply::Occupied {
                 release: last.launch.release.clone(),
                 fence: launch.fence,
             });
@@ -127,7 +146,7 @@ impl Keeper {
         self.check_not_exiting(&launch)?;
         self.kill_remaining(Writer::Migration)
             .await
-            .map_err(|e| Reply::fault("clear what an earlier process left", &e))?;
+            .map_err(|e| KeeperReply::fault("clear what an earlier process left", &e))?;
         // The fence is persisted with the run, before the program starts.
         *self.newest_fence(Writer::Migration) = Some(launch.fence);
         let before = self.record.migrations.clone();
@@ -141,7 +160,12 @@ impl Keeper {
         started.map(|_| self.observation_reply())
     }
 
-    fn keep_running(&mut self, fence: Fence, auto_restart: bool) -> Result<Reply, Reply> {
+    /// Sets whether the keeper restarts the service when it exits.
+    fn keep_running(
+        &mut self,
+        fence: Fence,
+        auto_restart: bool,
+    ) -> Result<KeeperReply, KeeperReply> {
         self.check_fence(Writer::Service, fence)?;
         let Some(service) = &mut self.record.service else {
             self.accept_fence(Writer::Service, fence)?;
@@ -168,7 +192,7 @@ impl Keeper {
         writer: Writer,
         fence: Fence,
         grace: Duration,
-        reply: oneshot::Sender<Reply>,
+        reply: oneshot::Sender<KeeperReply>,
     ) {
         let accepted =
             self.check_fence(writer, fence).and_then(|()| self.forbid_restart(writer, fence));
@@ -178,9 +202,9 @@ impl Keeper {
         }
     }
 
-    /// Turns off automatic restarts, and persists that with the fence. Called before the first
-    /// signal, so that the next keeper does not restart the service if this one dies mid-stop.
-    fn forbid_restart(&mut self, writer: Writer, fence: Fence) -> Result<(), Reply> {
+    /// Turns off automatic restarts, and persists that with the fence. A stop calls this before
+    /// its first signal, so that the next keeper does not restart the service if this one dies.
+    fn forbid_restart(&mut self, writer: Writer, fence: Fence) -> Result<(), KeeperReply> {
         if writer == Writer::Service
             && let Some(service) = &mut self.record.service
         {
@@ -196,7 +220,7 @@ impl Keeper {
         &mut self,
         writer: Writer,
         grace: Duration,
-        reply: Option<oneshot::Sender<Reply>>,
+        reply: Option<oneshot::Sender<KeeperReply>>,
     ) {
         let deadline = Instant::now() + grace.min(MAX_GRACE);
         let slot = self.slot_mut(writer);
@@ -215,7 +239,7 @@ impl Keeper {
         }
 
         if let Err(error) = self.kill_remaining(writer).await {
-            send_reply(reply, Reply::fault("clear what an earlier process left", &error));
+            send_reply(reply, KeeperReply::fault("clear what an earlier process left", &error));
             return;
         }
         if writer == Writer::Service && self.record.service.take().is_some() {
@@ -246,7 +270,7 @@ impl Keeper {
         }
     }
 
-    async fn quit(&mut self, grace: Duration, reply: oneshot::Sender<Reply>) {
+    async fn quit(&mut self, grace: Duration, reply: oneshot::Sender<KeeperReply>) {
         self.quit_waiters.push(reply);
         if let Some(service) = &mut self.record.service {
             service.auto_restart = false;
@@ -259,24 +283,28 @@ impl Keeper {
         self.stop_now(Writer::Migration, grace, None).await;
     }
 
-    fn retire(&mut self) -> Result<Reply, Reply> {
+    fn retire(&mut self) -> Result<KeeperReply, KeeperReply> {
         for writer in [Writer::Service, Writer::Migration] {
             if let Some(run) = self.run(writer)
                 && self.slot(writer).is_busy()
             {
-                return Err(Reply::Occupied {
+                return Err(KeeperReply::Occupied {
                     release: run.launch.release.clone(),
                     fence: run.launch.fence,
                 });
             }
         }
         self.exiting = true;
-        Ok(Reply::Leaving)
+        Ok(KeeperReply::Leaving)
     }
 
     /// Returns the current state if this launch is already running, or `Occupied` if a different
     /// one is.
-    fn check_running(&self, writer: Writer, launch: &Launch) -> Result<Option<Reply>, Reply> {
+    fn check_running(
+        &self,
+        writer: Writer,
+        launch: &Launch,
+    ) -> Result<Option<KeeperReply>, KeeperReply> {
         let Some(run) = self.run(writer) else { return Ok(None) };
         if !self.slot(writer).is_busy() {
             return Ok(None);
@@ -285,15 +313,15 @@ impl Keeper {
         if same && self.slot(writer).stopping.is_none() {
             return Ok(Some(self.observation_reply()));
         }
-        Err(Reply::Occupied { release: run.launch.release.clone(), fence: run.launch.fence })
+        Err(KeeperReply::Occupied { release: run.launch.release.clone(), fence: run.launch.fence })
     }
 
     /// Refuses to start anything in a keeper that is about to exit.
-    fn check_not_exiting(&self, launch: &Launch) -> Result<(), Reply> {
+    fn check_not_exiting(&self, launch: &Launch) -> Result<(), KeeperReply> {
         if self.quit_waiters.is_empty() && !self.exiting {
             return Ok(());
         }
-        Err(Reply::fault(
+        Err(KeeperReply::fault(
             format!("start {}", launch.program.display()),
             &io::Error::other("the supervisor is about to exit"),
         ))
@@ -307,19 +335,19 @@ impl Keeper {
     }
 
     /// Refuses a fence older than the newest.
-    fn check_fence(&mut self, writer: Writer, offered: Fence) -> Result<(), Reply> {
+    fn check_fence(&mut self, writer: Writer, offered: Fence) -> Result<(), KeeperReply> {
         match *self.newest_fence(writer) {
-            Some(newest) if offered < newest => Err(Reply::Stale { offered, newest }),
+            Some(newest) if offered < newest => Err(KeeperReply::Stale { offered, newest }),
             _ => Ok(()),
         }
     }
 
-    /// Persists `fence` as the newest one. Must be called before acting on the request.
-    fn accept_fence(&mut self, writer: Writer, fence: Fence) -> Result<(), Reply> {
+    /// Persists `fence` as the newest one. A handler calls this before it acts on the request.
+    fn accept_fence(&mut self, writer: Writer, fence: Fence) -> Result<(), KeeperReply> {
         let before = self.newest_fence(writer).replace(fence);
         self.save().map_err(|error| {
             *self.newest_fence(writer) = before;
-            Reply::fault(format!("accept fence {fence}"), &error)
+            KeeperReply::fault(format!("accept fence {fence}"), &error)
         })
     }
 }
@@ -336,8 +364,8 @@ pub(crate) fn signal_number(signal: StopSignal) -> Signal {
     }
 }
 
-/// Ignores send errors: a client that has disconnected will retry.
-fn send_reply(reply: Option<oneshot::Sender<Reply>>, message: Reply) {
+/// Sends a reply, and ignores an error: a client that has disconnected will retry.
+fn send_reply(reply: Option<oneshot::Sender<KeeperReply>>, message: KeeperReply) {
     if let Some(reply) = reply {
         let _ = reply.send(message);
     }

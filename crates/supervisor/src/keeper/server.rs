@@ -20,7 +20,7 @@ use tokio::{
 
 use super::state::Event;
 use crate::protocol::{
-    AnyHello, Hello, LINE_LIMIT_BYTES, PARSE_REQUEST, Reply, Request, VERSION, Welcome,
+    AnyHello, Hello, KeeperReply, KeeperRequest, LINE_LIMIT_BYTES, PARSE_REQUEST, VERSION, Welcome,
 };
 
 /// The maximum number of concurrent clients. Others wait in the listen backlog.
@@ -70,10 +70,12 @@ impl Handler {
         Self { events, observed, log_limit, program }
     }
 
-    async fn handle(mut self, request: Request) -> Option<Reply> {
+    async fn handle(mut self, request: KeeperRequest) -> Option<KeeperReply> {
         match request {
-            Request::Observe => Some(Reply::Observed(Box::new(self.observed.borrow().clone()))),
-            Request::Changed { seen, wait } => {
+            KeeperRequest::Observe => {
+                Some(KeeperReply::Observed(Box::new(self.observed.borrow().clone())))
+            }
+            KeeperRequest::Changed { seen, wait } => {
                 if let Ok(Err(_)) = timeout(
                     wait,
                     self.observed.wait_for(|observation| observation.change_count > seen),
@@ -82,7 +84,7 @@ impl Handler {
                 {
                     return None;
                 }
-                Some(Reply::Observed(Box::new(self.observed.borrow().clone())))
+                Some(KeeperReply::Observed(Box::new(self.observed.borrow().clone())))
             }
             request => {
                 let (reply, reply_rx) = oneshot::channel();
@@ -139,7 +141,7 @@ async fn serve_connection(handler: Handler, stream: UnixStream) -> io::Result<()
             reply = handler.handle(request) => reply,
             _ = read.read_u8() => return Ok(()),
         },
-        Err(source) => Some(Reply::Fault {
+        Err(source) => Some(KeeperReply::Fault {
             permanent: true,
             attempted: PARSE_REQUEST.to_owned(),
             problem: source.to_string(),

@@ -10,7 +10,7 @@ use model::Backoff;
 use ports::supervisor::Exit;
 use tokio::{sync::oneshot, task::JoinHandle};
 
-use crate::{logs::Recorder, processes::Identity, protocol::Reply};
+use crate::{logs::Recorder, processes::Identity, protocol::KeeperReply};
 
 /// The backoff for restarting a service that exited unexpectedly.
 const BACKOFF: Backoff =
@@ -49,7 +49,7 @@ pub(super) struct Stopping {
     /// The main process's exit status, once known.
     pub(super) exit: Exit,
     /// The clients that are waiting for the stop.
-    pub(super) waiting: Vec<oneshot::Sender<Reply>>,
+    pub(super) waiting: Vec<oneshot::Sender<KeeperReply>>,
 }
 
 impl ProcessSlot {
@@ -86,7 +86,11 @@ impl ProcessSlot {
 
     /// Starts tracking a stop. SIGKILL is due at `deadline`, and `reply` is sent once all processes
     /// have exited.
-    pub(super) fn begin_stop(&mut self, deadline: Instant, reply: Option<oneshot::Sender<Reply>>) {
+    pub(super) fn begin_stop(
+        &mut self,
+        deadline: Instant,
+        reply: Option<oneshot::Sender<KeeperReply>>,
+    ) {
         self.stopping =
             Some(Stopping { deadline, exit: Exit::Unknown, waiting: reply.into_iter().collect() });
     }

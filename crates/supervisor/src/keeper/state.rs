@@ -31,7 +31,7 @@ use crate::{
     cgroup::Group,
     logs::{Logs, Writer},
     processes::{self, GroupLeader, Identity, Stat},
-    protocol::{Reply, Request},
+    protocol::{KeeperReply, KeeperRequest},
     record::{Record, RecordError, RecordFile, Run, Stage},
 };
 
@@ -41,7 +41,7 @@ const LOG_LIMIT_BYTES: u64 = 8 << 20;
 /// An input to the event loop, other than a signal or a timer.
 #[derive(Debug)]
 pub(super) enum Event {
-    Request(Request, oneshot::Sender<Reply>),
+    Request(KeeperRequest, oneshot::Sender<KeeperReply>),
     /// A program wrote output after being idle.
     LogWritten,
     /// An adopted process exited.
@@ -63,7 +63,7 @@ pub(super) struct Keeper {
     pub(super) migration: ProcessSlot,
     pub(super) socket: HeldSocket,
     /// The clients that are waiting for a `Quit` to finish.
-    pub(super) quit_waiters: Vec<oneshot::Sender<Reply>>,
+    pub(super) quit_waiters: Vec<oneshot::Sender<KeeperReply>>,
     pub(super) exiting: bool,
     /// The last write of the record failed, and must be retried.
     pub(super) unsaved: bool,
@@ -321,8 +321,8 @@ impl Keeper {
     }
 
     /// A reply with the current observation.
-    pub(super) fn observation_reply(&self) -> Reply {
-        Reply::Observed(Box::new(self.observation()))
+    pub(super) fn observation_reply(&self) -> KeeperReply {
+        KeeperReply::Observed(Box::new(self.observation()))
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<Observation> {

@@ -26,7 +26,7 @@ fn record_round_trips() {
     assert_eq!(file.load().unwrap(), None);
     let mut record = Record::new("boot".to_owned());
     record.push_migration(run("a", 1));
-    record.service = Some(Service {
+    record.service = Some(ServiceRecord {
         run: Run {
             stage: Stage::Running(Identity { pid: 3, session: 2, started: 1 }),
             ..run("a", 2)

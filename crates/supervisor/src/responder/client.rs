@@ -72,6 +72,7 @@ pub struct ResponderClient {
     /// The current value of `Settings::serving`.
     serving: Mutex<BTreeSet<u16>>,
     default_probe: Mutex<Option<ProbeSpec>>,
+    domain: Mutex<Option<String>>,
 }
 
 /// Stops the responder in `dir`, if any, and deletes its stored targets.
@@ -96,6 +97,7 @@ impl ResponderClient {
             notices: Mutex::default(),
             silent_sources: Mutex::default(),
             default_probe: Mutex::default(),
+            domain: Mutex::default(),
         }
     }
 
@@ -210,6 +212,20 @@ impl ResponderClient {
         *self.default_probe.lock().expect("no panic under this lock") = probe;
     }
 
+    /// Sets the domain for a probe with `visitor`, for targets that are admitted from now on.
+    pub fn set_domain(&self, domain: Option<String>) {
+        *self.domain.lock().expect("no panic under this lock") = domain;
+    }
+
+    fn probe(&self) -> Option<ProbeSpec> {
+        let default = self.default_probe.lock().expect("no panic under this lock").clone();
+        let probe = self.options.settings.probe.clone().or(default)?;
+        match &*self.domain.lock().expect("no panic under this lock") {
+            Some(domain) if probe.is_visitor(false) => Some(probe.for_domain(domain)),
+            _ => Some(probe),
+        }
+    }
+
     /// Sends the result of a probe that the responder cannot run itself. Delivery failures appear
     /// in the notices.
     pub async fn report_probe(&self, port: u16, failure: Option<String>) {
@@ -254,12 +270,8 @@ impl ResponderClient {
             }
             serving.clone()
         };
-        let settings = self.options.settings.clone();
-        let probe = settings
-            .probe
-            .clone()
-            .or_else(|| self.default_probe.lock().expect("no panic under this lock").clone());
-        let request = Request { settings: Settings { serving, probe, ..settings }, action };
+        let settings = Settings { serving, probe: self.probe(), ..self.options.settings.clone() };
+        let request = Request { settings, action };
         let no_answer =
             || io::Error::new(io::ErrorKind::TimedOut, "the check responder does not answer");
         let kind = |permanent| if permanent { FaultKind::Permanent } else { FaultKind::Transient };

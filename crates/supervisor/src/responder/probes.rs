@@ -98,11 +98,11 @@ impl Probes {
 
 async fn run(probe: Option<ProbeSpec>, address: SocketAddr, latest: watch::Sender<Latest>) {
     let result = match probe {
-        Some(ProbeSpec::Http { path, status, lenient, headers, timeout }) => {
+        Some(ProbeSpec::Http { path, status, lenient, headers, timeout, .. }) => {
             match probe::http(&path, (!lenient).then_some(status), &headers, timeout, address).await
             {
                 // One broken page must not close the site.
-                Err(ProbeFailure::ServerError(_)) => Ok(()),
+                Err(ProbeFailure::ServerError(_) | ProbeFailure::TurnedAway(..)) => Ok(()),
                 result => result,
             }
         }

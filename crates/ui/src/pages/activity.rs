@@ -1,9 +1,6 @@
 //! The latest events.
 
-use api::{
-    format::shortened,
-    v1::{Event, HostPhase, event::Detail},
-};
+use api::v1::{Event, HostPhase, event::Detail};
 use maud::{Markup, html};
 
 use super::{Page, widgets};
@@ -47,7 +44,7 @@ pub(super) fn render<'a>(
                                 strong { (name) } " "
                             }
                             @if let (Some(id), None) = (event.rollout, &event.host) { strong { "r" (id) } " " }
-                            (shortened(&text(page, event)))
+                            (page.snapshot.with_commits(event.service(), &text(page, event)))
                             @if !event.tail.is_empty() {
                                 details { summary.muted { "Output" } (widgets::output(&event.tail)) }
                             }

@@ -2,13 +2,13 @@
 
 use api::{
     format::{join_truncated, seconds, shortened},
-    v1::{HostStatus, ServiceStatus},
+    v1::ServiceStatus,
     view::{HoldGroup, hold_groups},
 };
 use maud::{Markup, html};
 
 use super::{
-    Page, hosts,
+    Page,
     widgets::{Tone, show_all},
 };
 use crate::command::{self, Suggestion, is_placeholder, quote};
@@ -20,8 +20,8 @@ const HOSTS_SHOWN: usize = 3;
 pub(super) fn action_needed(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let groups: Vec<_> =
         hold_groups(&service.holds).into_iter().filter(|it| it.first.waits_for_person()).collect();
-    let hosts = host_advice(service);
-    if !page.snapshot.is_live() || (groups.is_empty() && hosts.is_empty()) {
+    let actions = service.actions();
+    if !page.snapshot.is_live() || (groups.is_empty() && actions.is_empty()) {
         return html! {};
     }
     let tone = if service.capacity().condition.is_alarming() { Tone::Bad } else { Tone::Warn };
@@ -37,7 +37,12 @@ pub(super) fn action_needed(page: &Page<'_>, service: &ServiceStatus) -> Markup 
                     p.small.muted { "More help: " code { "deployinator explain " (quote(&group.first.name)) } }
                 }
             }
-            @for advice in &hosts { div.entry { (render_trusted(page, advice)) } }
+            @for action in &actions {
+                div.entry {
+                    (render_trusted(page, &action.text))
+                    @if let Some(cause) = &action.cause { p.small.muted { (shortened(cause)) } }
+                }
+            }
             (show_all(&id, limit, groups.len()))
             @if is_only_viewer(page, service) {
                 p.more { "You can only view " (service.service) ". Ask one of its operators to make changes." }
@@ -46,7 +51,7 @@ pub(super) fn action_needed(page: &Page<'_>, service: &ServiceStatus) -> Markup 
     }
 }
 
-/// The holds that clear without intervention.
+/// The holds that clear without intervention. Their commands only shorten the wait.
 pub(super) fn waits(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let groups: Vec<_> =
         hold_groups(&service.holds).into_iter().filter(|it| !it.first.waits_for_person()).collect();
@@ -54,7 +59,7 @@ pub(super) fn waits(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     html! {
         @if !groups.is_empty() {
             section.card #waits {
-                header { h2 { "Waiting" } span.aside { "No action needed" } }
+                header { h2 { "Waiting" } span.aside { "Ends by itself" } }
                 @for group in groups.iter().take(limit) {
                     details.entry id=(hold_id(service, group)) {
                         summary.reason { (reason(group)) }
@@ -115,55 +120,6 @@ fn reason(HoldGroup { first, others }: &HoldGroup<'_>) -> Markup {
             @else { "waited " (seconds(first.lasted_ms)) }
         }
     }
-}
-
-/// Advice for hosts that are unexpectedly out of service, unless a hold already gives advice.
-fn host_advice(service: &ServiceStatus) -> Vec<String> {
-    if !service.capacity().condition.is_alarming() {
-        return Vec::new();
-    }
-    let name = &service.service;
-    let is_held = |host: &HostStatus| {
-        service.holds.iter().any(|it| it.waits_for_person() && it.host() == host.host)
-    };
-    let failing =
-        service.hosts.iter().filter(|host| hosts::condition(host).0 == Tone::Bad && !is_held(host));
-    let (silent, reachable): (Vec<_>, Vec<_>) = failing.partition(|host| host.silent_ms.is_some());
-    let names = |hosts: &[&HostStatus]| {
-        join_truncated(&hosts.iter().map(|it| &it.host).collect::<Vec<_>>(), HOSTS_SHOWN)
-    };
-    let mut advice = Vec::new();
-    match silent[..] {
-        [] => (),
-        [HostStatus { host, .. }] => advice.push(format!(
-            "{host} is unreachable. Start the machine or its agent. If it is permanently gone, remove it: \
-             `deployinator hosts remove {host} --reason WHY`"
-        )),
-        _ => advice.push(format!(
-            "{} are unreachable. Start the machines or their agents. Remove each one that is permanently gone: \
-             `deployinator hosts remove HOST --reason WHY`",
-            names(&silent)
-        )),
-    }
-    let (unused, reachable): (Vec<_>, Vec<_>) =
-        reachable.into_iter().partition(|host| host.awaits_balancer());
-    if !unused.is_empty() {
-        advice.push(format!(
-            "{name} is running on {}, but its balancer sends it no requests. See why: `deployinator status --service {name}`",
-            names(&unused)
-        ));
-    }
-    let hosts = names(&reachable);
-    match reachable[..] {
-        [] => (),
-        _ if service.is_system() => advice
-            .push(format!("{hosts} could not undo a failed release. Read the journal there, and push a working system.")),
-        [_] => advice.push(format!(
-            "{name} is failing on {hosts}. Read its output: `deployinator logs --service {name} --host {hosts}`"
-        )),
-        _ => advice.push(format!("{name} is failing on {hosts}. Read its output: `deployinator logs --service {name}`")),
-    }
-    advice
 }
 
 fn is_only_viewer(page: &Page<'_>, service: &ServiceStatus) -> bool {

@@ -37,9 +37,9 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                 tbody {
                     @for (((_, label), part, release), hosts) in &groups {
                         @if is_collapsed(hosts) {
-                            tr id={ "hosts-" (label.replace(' ', "-")) "-" (part) "-" (release) } { (group(hosts, service)) }
+                            tr id={ "hosts-" (label.replace(' ', "-")) "-" (part) "-" (release) } { (group(page, hosts, service)) }
                         } @else {
-                            @for host in hosts { (row(host, service)) }
+                            @for host in hosts { (row(page, host, service)) }
                         }
                     }
                 }
@@ -55,13 +55,16 @@ pub(super) fn capacity(service: &ServiceStatus) -> String {
     let capacity = service.capacity();
     let label = if service.is_system() { "healthy" } else { "in service" };
     if capacity.expected == 0 {
-        return format!("No host is {label}");
+        return match capacity.others_serving {
+            0 => format!("No host is {label}"),
+            others => format!("{} {label}", count(others, "host")),
+        };
     }
     format!(
         "{} of {} {label}{}",
         capacity.serving,
         count(capacity.expected, "host"),
-        capacity.instances_suffix()
+        capacity.suffix()
     )
 }
 
@@ -104,6 +107,7 @@ pub(super) fn condition(host: &HostStatus) -> (Tone, &'static str) {
         (Some(_), _) => (Tone::Busy, "changing"),
         (_, Some(system)) if system.damaged => (Tone::Bad, "damaged"),
         (_, Some(system)) if system.drifted => (Tone::Warn, "drifted"),
+        _ if host.is_recovering() => (Tone::Warn, "recovering"),
         _ if host.is_crash_looping() => (Tone::Bad, "crash loop"),
         (_, None)
             if host.availability() != Availability::In
@@ -119,39 +123,31 @@ pub(super) fn condition(host: &HostStatus) -> (Tone, &'static str) {
     }
 }
 
-fn row(host: &HostStatus, service: &ServiceStatus) -> Markup {
+fn row(page: &Page<'_>, host: &HostStatus, service: &ServiceStatus) -> Markup {
     html! {
         tr id={ "host-" (host.host) } {
             th scope="row" title=(host.address) {
                 (host.host) @if let Some(zone) = &host.zone { " " span.small.muted { (zone) } }
             }
             td { (badge(condition(host))) }
-            td { (release(host, service)) }
+            td { (widgets::release(page, host.answering(), &service.service)) }
             td.wide.muted { (shortened(&notes(host).join(" · "))) }
         }
     }
 }
 
-fn group(hosts: &[&HostStatus], service: &ServiceStatus) -> Markup {
+fn group(page: &Page<'_>, hosts: &[&HostStatus], service: &ServiceStatus) -> Markup {
     let first = hosts[0];
     html! {
         th scope="row" { (count(hosts.len(), "host")) }
         td { (badge(condition(first))) }
-        td { (release(first, service)) }
+        td { (widgets::release(page, first.answering(), &service.service)) }
         td.wide.muted {
             details {
                 summary { (rollout_label(first).unwrap_or("names")) }
                 p.names tabindex="0" { @for host in hosts { span { (host.host) } " " } }
             }
         }
-    }
-}
-
-fn release(host: &HostStatus, service: &ServiceStatus) -> Markup {
-    let release = host.answering();
-    html! {
-        @if let Some(commit) = release.and_then(|it| service.commit_of(it)) { (commit) " " }
-        (widgets::release(release, &service.service))
     }
 }
 

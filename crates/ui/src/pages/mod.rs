@@ -50,7 +50,10 @@ impl Page<'_> {
                 (snapshot.state_of(service), rollout::render(self, service, rollout))
             }
         };
-        Some(layout::document(self, route, widgets::state(state).1, &content))
+        let problem =
+            overview::quiet_problem(snapshot).filter(|_| matches!(route, Route::Overview));
+        let title = problem.as_deref().unwrap_or(widgets::state(state).1);
+        Some(layout::document(self, route, title, &content))
     }
 
     pub(crate) fn not_found(&self) -> Markup {

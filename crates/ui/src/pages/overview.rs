@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use api::{
     application::Application,
     format::{join_truncated, shortened},
-    v1::ServiceStatus,
+    v1::{Notice, ServiceStatus},
     view::{State, hold_groups},
 };
 use maud::{Markup, html};
 
 use super::{
     Page, activity, advice, hosts, jobs, rollout, steps,
-    widgets::{self, Tone, badge, count, headline},
+    widgets::{self, Tone, badge, count, headline, unnamed_commit},
 };
-use crate::route::Route;
+use crate::{route::Route, snapshot::Snapshot};
 
 const HOSTS_SHOWN: usize = 6;
 
@@ -31,6 +31,7 @@ pub(super) fn render(page: &Page<'_>) -> Markup {
     html! {
         (hero(page, &services))
         @for service in &services { (advice::action_needed(page, service)) }
+        (fleet_actions(page))
         (notices(page))
         @if !services.is_empty() {
             div.stack #services { @for application in &applications { (card(page, application)) } }
@@ -45,8 +46,11 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
     let state = snapshot.state();
     let affected: Vec<_> = services.iter().filter(|it| snapshot.state_of(it) == state).collect();
     let problems: Vec<_> = snapshot.status.problems().iter().map(ToString::to_string).collect();
+    let problem = quiet_problem(snapshot);
+    let tone = if problem.is_some() { Tone::Warn } else { widgets::state(state).0 };
     let title = match (state, &affected[..]) {
-        (State::NeedsPerson, []) => headline("the fleet", state, false),
+        _ if let Some(problem) = problem => problem,
+        (State::NeedsPerson, []) => headline("The fleet", state, false),
         (State::Unknown, _) => headline("the fleet", state, false),
         (_, []) => "No services yet".to_owned(),
         (State::Ok, all) if all.len() == services.len() => headline("All services", state, true),
@@ -58,7 +62,15 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
         (count(snapshot.status.services.len(), "service")) " on " (count(hosts.len(), "host"))
         @if !problems.is_empty() && state != State::Unknown { ", " (problems.join("; ")) }
     };
-    widgets::hero(widgets::state(state).0, &title, &summary)
+    widgets::hero(tone, &title, &summary)
+}
+
+/// The title for a problem that no service's state shows and no action ends, such as a push that
+/// was rolled back.
+pub(super) fn quiet_problem(snapshot: &Snapshot) -> Option<String> {
+    let problems = snapshot.status.problems();
+    let worst = problems.first().filter(|_| snapshot.state() > State::InProgress)?;
+    Some(widgets::capitalized(&worst.headline()))
 }
 
 fn card(page: &Page<'_>, application: &Application<'_>) -> Markup {
@@ -90,8 +102,8 @@ fn row(page: &Page<'_>, service: &ServiceStatus, shows_commit: bool) -> Markup {
             }
             td { (hosts::meter(service)) p.small.muted { (hosts::capacity(service)) } }
             td {
-                (widgets::release(service.completed.as_ref(), name))
-                @if let Some(commit) = service.commit().filter(|_| shows_commit) { div { "commit " (commit) } }
+                (widgets::release(page, service.completed.as_ref(), name))
+                @if let Some(commit) = unnamed_commit(page, service).filter(|_| shows_commit) { div { "commit " (commit) } }
             }
             td.wide {
                 @if let Some(current) = snapshot.current_rollout(service) {
@@ -102,9 +114,9 @@ fn row(page: &Page<'_>, service: &ServiceStatus, shows_commit: bool) -> Markup {
                         span.muted { " at " (widgets::time(at_ms, snapshot.polled_at_ms)) }
                     }
                 } @else { span.muted { "No rollouts" } }
-                @if let Some(probation) = &service.probation { p.small { (shortened(&probation.summary())) } }
+                @if let Some(probation) = &service.probation { p.small { (snapshot.with_commits(name, &probation.summary())) } }
                 @if let Some(group) = hold_groups(&service.holds).first() {
-                    p.small.muted { (shortened(&group.first.text)) }
+                    p.small.muted { (snapshot.with_commits(name, &group.first.text)) }
                 }
             }
         }
@@ -119,19 +131,37 @@ fn notices(page: &Page<'_>) -> Markup {
         (&status.wrong_clocks, "the clock is wrong"),
     ];
     notices.retain(|(hosts, _)| !hosts.is_empty());
-    notices.extend(status.notices.iter().map(|notice| (&notice.hosts, notice.text.as_str())));
-    let oddities = status.oddities();
+    let others = status.notices.iter().filter(|notice| !notice.needs_action());
+    notices.extend(others.map(|notice| (&notice.hosts, notice.text.as_str())));
     html! {
-        @if !notices.is_empty() || !oddities.is_empty() {
+        @if !notices.is_empty() {
             section.card #notices {
                 header { (Tone::Warn) h2 { "Notices" } }
-                @for oddity in &oddities {
-                    div.entry { p { (oddity.text) ":" } (advice::copyable(page, &oddity.command)) }
+                @for (hosts, text) in notices { (notice_entry(hosts, text)) }
+            }
+        }
+    }
+}
+
+/// A notice may quote a program's output, so its commands are not offered for copying.
+fn fleet_actions(page: &Page<'_>) -> Markup {
+    let status = &page.snapshot.status;
+    let tone = if status.notices.iter().any(Notice::is_alarming) { Tone::Bad } else { Tone::Warn };
+    html! {
+        @if status.has_fleet_action() {
+            section.card.callout.(tone.class()) #fleet-actions {
+                header { (tone) h2 { "Action needed for the fleet" } }
+                @for notice in status.notices.iter().filter(|notice| notice.needs_action()) {
+                    (notice_entry(&notice.hosts, &notice.text))
                 }
-                @for (hosts, text) in notices {
-                    p.entry { strong { (join_truncated(hosts, HOSTS_SHOWN)) } ": " (shortened(text)) }
+                @for oddity in status.oddities() {
+                    div.entry { p { (oddity.text) ":" } (advice::copyable(page, &oddity.command)) }
                 }
             }
         }
     }
+}
+
+fn notice_entry(hosts: &[String], text: &str) -> Markup {
+    html! { p.entry { strong { (join_truncated(hosts, HOSTS_SHOWN)) } ": " (shortened(text)) } }
 }

@@ -6,6 +6,7 @@ use api::{
     format::short,
     v1::{Release, RolloutKind, ServiceStatus},
 };
+use model::{advice::Rollback, secrets::list};
 
 use super::Page;
 
@@ -19,12 +20,9 @@ pub(super) fn advice(page: &Page<'_>, service: &ServiceStatus, from: &Release) -
 
     let (moving, staying): (Vec<&ServiceStatus>, Vec<_>) =
         services.iter().partition(|it| it.rollback_target.is_some());
-    let names = |services: &[&ServiceStatus], separator| {
-        services.iter().map(|it| it.service.as_str()).collect::<Vec<_>>().join(separator)
-    };
     // Older agents name no target, so the preview is always offered.
     let named = if moving.is_empty() { &services } else { &moving };
-    let command = format!("deployinator rollback --service {}", names(named, " --service "));
+    let command = Rollback::of(named.iter().map(|it| &it.service));
     let targets: BTreeSet<_> =
         moving.iter().flat_map(|it| &it.rollback_target).map(|it| &it.id).collect();
     if targets.len() > 1 {
@@ -39,8 +37,8 @@ pub(super) fn advice(page: &Page<'_>, service: &ServiceStatus, from: &Release) -
     {
         advice.push(format!(
             "Roll {} back to {} `{command} --from {}`",
-            names(&moving, ", "),
-            short(&to.id),
+            list(moving.iter().map(|it| &it.service)),
+            page.snapshot.with_commits(&service.service, &short(&to.id)),
             short(&from.id)
         ));
         advice.extend(

@@ -31,7 +31,7 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout
 pub(super) fn card(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
     html! {
         section.card #rollout {
-            header { h2 { "Rollout r" (rollout.id) } (badge(explained_state(page, service, rollout))) span.aside { (change(rollout)) } }
+            header { h2 { "Rollout r" (rollout.id) } (badge(explained_state(page, service, rollout))) span.aside { (change(page, rollout)) } }
             (steps::render(page, service, rollout))
             div.more.inline {
                 span { "Started " (widgets::time(rollout.began_ms, page.snapshot.polled_at_ms)) }
@@ -104,15 +104,15 @@ pub(super) fn state(rollout: &Rollout) -> (Tone, String) {
     (tone, rollout.state())
 }
 
-pub(super) fn change(rollout: &Rollout) -> Markup {
-    let target = release(rollout.target.as_ref(), &rollout.service);
+pub(super) fn change(page: &Page<'_>, rollout: &Rollout) -> Markup {
+    let target = release(page, rollout.target.as_ref(), &rollout.service);
     html! {
         @match rollout.kind() {
             RolloutKind::Restart if rollout.reboot.is_some() => "Reboot",
             RolloutKind::Restart if rollout.changes_secrets => { "Change of secrets for " (target) },
             RolloutKind::Restart => { "Restart of " (target) },
             RolloutKind::Rollback | RolloutKind::RollbackOf => { "Back to " (target) },
-            _ => { (release(rollout.before.as_ref(), &rollout.service)) " → " (target) },
+            _ => { (release(page, rollout.before.as_ref(), &rollout.service)) " → " (target) },
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The page of one service.
 
 use api::{
-    format::{seconds, short, shortened},
-    v1::{Database, MigrationWord, Rollout, ServiceStatus},
+    format::{date, seconds, short, shortened},
+    v1::{Database, MigrationWord, Rollout, RolloutKind, ServiceStatus},
     view::State,
 };
 use maud::{Markup, html};
@@ -23,7 +23,7 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let current = page.snapshot.current_rollout(service);
     html! {
         (hero(page, service))
-        (last_push(page, service))
+        (last_push(service))
         (advice::action_needed(page, service))
         (failures::for_service(page, service, current))
         @if let Some(current) = current { (rollout::card(page, service, current)) }
@@ -49,8 +49,8 @@ fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let summary = html! {
         @if let Some(application) = service.application_name() { "Part of " (application) " · " }
         @if state == State::Unknown { "Last known: " }
-        (hosts::capacity(service)) " · " (widgets::release(service.completed.as_ref(), name))
-        @if let Some(commit) = service.commit() { " · commit " (commit) }
+        (hosts::capacity(service)) " · " (widgets::release(page, service.completed.as_ref(), name))
+        @if let Some(commit) = widgets::unnamed_commit(page, service) { " · commit " (commit) }
         @if let Some(by) = &service.stopped { " · stopped by " (operator(by)) }
     };
     if state == State::Ok
@@ -61,15 +61,12 @@ fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     widgets::hero(widgets::state(state).0, &headline(service, state), &summary)
 }
 
-fn last_push(page: &Page<'_>, service: &ServiceStatus) -> Markup {
+fn last_push(service: &ServiceStatus) -> Markup {
     html! {
-        @if service.probation.is_some() || service.rollback_advice.is_some() {
+        @if let Some(probation) = &service.probation {
             section.card #last-push {
                 header { h2 { "Last push" } }
-                div.entry {
-                    @if let Some(probation) = &service.probation { p { (shortened(&probation.summary())) } }
-                    @if let Some(text) = &service.rollback_advice { (advice::render_trusted(page, text)) }
-                }
+                div.entry { p { (shortened(&probation.summary())) } }
             }
         }
     }
@@ -86,10 +83,25 @@ pub(super) fn headline(service: &ServiceStatus, state: State) -> String {
     }
 }
 
+/// Whether this is a successful restart or change of secrets.
+fn is_routine(rollout: &Rollout) -> bool {
+    rollout.kind() == RolloutKind::Restart && rollout.exit_code() == Some(0)
+}
+
+/// Whether the page calls the rollout's release by its commit.
+fn is_named(page: &Page<'_>, rollout: &Rollout) -> bool {
+    rollout.target.as_ref().is_some_and(|target| widgets::is_named(page, &rollout.service, target))
+}
+
 fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let name = &service.service;
-    let rollouts = page.snapshot.rollouts(service);
-    let limit = page.limit(ROLLOUTS_SHOWN);
+    let all = page.snapshot.rollouts(service);
+    let mut rollouts = all.clone();
+    if !page.shows_all {
+        // Nightly restarts would crowd out the deployments, so a series shows only its newest.
+        rollouts.dedup_by(|older, newer| is_routine(older) && is_routine(newer));
+        rollouts.truncate(ROLLOUTS_SHOWN);
+    }
     html! {
         @if !rollouts.is_empty() {
             section.card #history {
@@ -97,14 +109,16 @@ fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                 table {
                     thead { tr { @for title in HISTORY_COLUMNS { th { (title) } } } }
                     tbody {
-                        @for entry in rollouts.iter().take(limit) {
+                        @for entry in &rollouts {
                             tr id={ "history-" (entry.id) } {
                                 th scope="row" { a href=(page.link(Route::Rollout(name, entry.id))) { "r" (entry.id) } }
                                 td { (badge(rollout::live_state(service, entry))) }
                                 td {
-                                    (rollout::change(entry))
+                                    (rollout::change(page, entry))
                                     @if let Some(origin) = entry.provenance.as_ref().filter(|it| !it.git_rev.is_empty()) {
-                                        p.small.muted { "commit " (Provenance::describe_revision(&origin.git_rev)) }
+                                        @if !is_named(page, entry) {
+                                            p.small.muted { "commit " (Provenance::describe_revision(&origin.git_rev)) }
+                                        }
                                         @if !origin.subject.is_empty() { p.small.muted { (origin.subject) } }
                                     }
                                 }
@@ -116,7 +130,7 @@ fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                         }
                     }
                 }
-                (widgets::show_all("history", limit, rollouts.len()))
+                (widgets::show_all("history", rollouts.len(), all.len()))
             }
         }
     }
@@ -208,18 +222,16 @@ fn facts(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     }
     facts.extend(service.database.iter().flat_map(database_facts));
     let mut quarantine: Vec<_> = service.quarantine.iter().collect();
-    quarantine.sort_by_key(|it| std::cmp::Reverse(it.rollout));
+    quarantine.sort_by_key(|it| std::cmp::Reverse((it.at_ms, it.rollout)));
     let limit = page.limit(QUARANTINES_SHOWN);
-    facts.extend(
-        quarantine
-            .iter()
-            .take(limit)
-            .map(|it| ("Quarantined", format!("{}: {}", it.release, it.reason))),
-    );
+    facts.extend(quarantine.iter().take(limit).map(|entry| {
+        let since = entry.at_ms.map(|at_ms| format!(" ({} UTC)", date(at_ms)));
+        ("Quarantined", format!("{}: {}{}", entry.release, entry.reason, since.unwrap_or_default()))
+    }));
     html! {
         section.card #facts {
             header { h2 { "Details" } }
-            dl.entry { @for (name, value) in facts { dt { (name) } dd { (shortened(&value)) } } }
+            dl.entry { @for (name, value) in facts { dt { (name) } dd { (page.snapshot.with_commits(&service.service, &value)) } } }
             (widgets::show_all("facts", limit, quarantine.len()))
         }
     }

@@ -4,11 +4,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use api::{
     format::short,
-    v1::{HostPhase, Operator, Release},
+    v1::{HostPhase, Operator, Release, ServiceStatus},
     view::State,
 };
 use maud::{Markup, Render, html};
 use model::fleet::PhaseKind;
+
+use super::Page;
 
 /// A colour with its own shape, so that colour is never the only signal. It renders as an icon.
 /// Worse tones sort first.
@@ -92,13 +94,26 @@ pub(super) fn badge((tone, label): (Tone, impl AsRef<str>)) -> Markup {
     html! { span.badge.(tone.class()) { (tone) (capitalized(label.as_ref())) } }
 }
 
-pub(super) fn release(release: Option<&Release>, service: &str) -> Markup {
+/// A release by its commit, if that is known. The tooltip has the id.
+pub(super) fn release(page: &Page<'_>, release: Option<&Release>, service: &str) -> Markup {
     html! {
         @match release {
-            Some(release) => code.release title=(release.id) { (short(&release.id)) },
+            Some(release) => code.release title=(release.id) { (page.snapshot.with_commits(service, &short(&release.id))) },
             None => span.muted { @if service == api::SYSTEM { "original system" } @else { "no release" } },
         }
     }
+}
+
+/// Whether [`release`] shows a commit. It does not if that had uncommitted changes, or was built twice.
+pub(super) fn is_named(page: &Page<'_>, service: &str, release: &Release) -> bool {
+    let id = short(&release.id);
+    page.snapshot.with_commits(service, &id) != id
+}
+
+/// The commit of the service's release, unless [`release`] shows it.
+pub(super) fn unnamed_commit(page: &Page<'_>, service: &ServiceStatus) -> Option<String> {
+    let completed = service.completed.as_ref()?;
+    service.commit().filter(|_| !is_named(page, &service.service, completed))
 }
 
 /// A program's output. The element is focusable, to allow keyboard scrolling.

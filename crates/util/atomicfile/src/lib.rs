@@ -30,6 +30,12 @@ const PREFIX: &str = ".tmp-";
 const SUFFIX: &str = ".new";
 const LEFTOVER_AGE: Duration = Duration::from_secs(3600);
 
+/// The bytes that a process without privileges can still write to the file system.
+#[must_use]
+pub fn free_bytes(disk: &rustix::fs::StatVfs) -> u64 {
+    disk.f_bavail.saturating_mul(disk.f_frsize)
+}
+
 /// Replaces or creates a file. The content and the name are on disk when this returns. On a full
 /// disk, this uses the [`reserve`].
 ///

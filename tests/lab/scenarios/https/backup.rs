@@ -3,11 +3,12 @@
 use std::fs;
 
 use anyhow::Result;
-use tests::{code_blocks, poll_until};
+use tests::{Visitors, code_blocks, poll_until};
 
 use super::SITE;
 use crate::{
     https::{ACME, DOMAIN, Internet, point_dns_to},
+    machine::Machine,
     system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
@@ -67,6 +68,50 @@ deployinator secrets import values --service web
 deployinator push ./notes --wait
 deployinator run web -- touch storage/note
 "#;
+/// `orders` and `posts` have one port, and so have the site `web` and `blog`, which is no site.
+const TWO_APPLICATIONS: &str = r#"
+mkdir alpha beta
+cat > alpha/deployinator.toml <<'END'
+version = 1
+name = "alpha"
+[service.web]
+command = ["sh", "-c", "printf %s $PLACE > page/index.html; exec python3 -m http.server $PORT -d page"]
+writable = ["page"]
+[service.orders]
+command = ["sh", "-c", "exec python3 -m http.server $PORT -d storage"]
+port = 3000
+persistent = ["storage"]
+data = "one-host"
+[service.mail]
+command = ["sleep", "9999"]
+END
+cat > beta/deployinator.toml <<'END'
+version = 1
+name = "beta"
+[service.blog]
+command = ["sh", "-c", "exec python3 -m http.server $PORT"]
+port = 8080
+[service.posts]
+command = ["sh", "-c", "exec python3 -m http.server $PORT -d storage"]
+port = 3000
+persistent = ["storage"]
+data = "one-host"
+END
+deployinator setup h1 --service web --port 8080 --domain shop.example.com --install
+deployinator setup h2 --only --service blog --service posts
+deployinator setup h3 --only --service orders --service mail
+"#;
+const CREATE_FILE: &str = "echo A=1 > /etc/mail.env";
+const DEPLOY_BOTH: &str = r#"
+echo 'service.mail.environment_files = ["/etc/mail.env"]' > mail.toml
+deployinator hosts configure mail.toml --service mail
+for name in web orders mail blog posts; do deployinator policy set soak=100ms --service $name --yes; done
+echo TOKEN=made-up-value > values
+deployinator secrets import values --service posts
+deployinator push ./alpha --wait
+deployinator push ./beta --wait
+for name in orders posts; do deployinator run $name -- touch storage/$name-data; done
+"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_backup_brings_everything_back() -> Result<()> {
@@ -98,6 +143,7 @@ async fn one_backup_brings_everything_back() -> Result<()> {
         assert_contains(&user.cli_over_ssh(recover, 0).await?, &["idle stays stopped"])?;
 
         assert_eq!(internet.get(SITE)?, "two [0, 0] [3, 3] 200");
+        internet.judge(user, Visitors::Served).await?;
         for command in
             ["run cache -- /busybox rm /data/newer", "run web --job report", "status --check"]
         {
@@ -138,7 +184,8 @@ async fn admin_with_the_ca_comes_back_without_saved_secrets() -> Result<()> {
         user.cli("status --check", 0).await?;
 
         user.hosts[0].power_off();
-        user.cli_over_ssh(&format!("{recover} --dry-run"), 0).await?;
+        let plan = user.cli_over_ssh(&format!("{recover} --dry-run"), 1).await?;
+        assert_contains(&plan, &["late is newer than the backup"])?;
         assert_contains(
             &user.cli_over_ssh(recover, 1).await?,
             &["lacks the secrets of web: TOKEN", "late is newer than the backup"],
@@ -155,6 +202,49 @@ async fn admin_with_the_ca_comes_back_without_saved_secrets() -> Result<()> {
             &user.cli("push ./notes --dry-run", 0).await?,
             &["starts with empty folders"],
         )
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_hosts_with_two_applications_come_back_on_one() -> Result<()> {
+    run_scenario(4, async |user: &mut Workstation| {
+        let internet = Internet::start(user, 0).await?;
+        user.run_script(TWO_APPLICATIONS, 0).await?;
+        user.shell(0, r#"printf '[service.web]\nenvironment.PLACE = "own"\n' >> /etc/deployinator/10-host.toml; systemctl reload deployinatord"#)?;
+        user.shell(2, CREATE_FILE)?;
+        user.run_script(DEPLOY_BOTH, 0).await?;
+        assert_eq!(internet.get(SITE)?, "own 200");
+        let saved = user.cli("cluster backup --folder nightly --secrets --yes", 0).await?;
+        assert_contains(&saved, &["/etc/mail.env"])?;
+        user.run_script("mv nightly/* backup", 0).await?;
+
+        let recover = "recover h4 --lost h1 h2 h3 --from backup/fleet.backup --yes";
+        let before = user.snapshot()?;
+        assert_contains(
+            &user.cli_over_ssh(&format!("{recover} --dry-run"), 5).await?,
+            &["is intact", "these stay stopped: blog, posts", "/etc/mail.env", "would stop"],
+        )?;
+        assert_eq!(user.snapshot()?, before);
+
+        user.hosts[..3].iter_mut().for_each(Machine::power_off);
+        point_dns_to(user, &[3])?;
+        assert_contains(
+            &user.cli_over_ssh(recover, 1).await?,
+            &["web gets port", "posts stays stopped", "blog stays stopped", "these do not run: posts, blog, mail"],
+        )?;
+        assert_eq!(internet.get(SITE)?, "own 200");
+        let listing = |port: u16| user.shell(3, &format!("curl -fsS --noproxy '*' localhost:{port}"));
+        assert_contains(&listing(3000)?, &["orders-data"])?;
+        assert!(listing(3001).is_err() && listing(8080).is_err());
+
+        user.shell(3, CREATE_FILE)?;
+        user.run_script("deployinator start posts --wait; deployinator start blog --wait", 0).await?;
+        assert_contains(&user.cli_over_ssh(recover, 0).await?, &["mail runs", "posts runs"])?;
+        assert_contains(&listing(3001)?, &["posts-data"])?;
+        assert_contains(&user.cli("run posts -- printenv TOKEN", 0).await?, &["made-up-value"])?;
+        internet.judge(user, Visitors::Served).await?;
+        user.cli("status --check", 0).await.map(drop)
     })
     .await
 }

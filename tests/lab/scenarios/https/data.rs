@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, bail};
-use tests::code_blocks;
+use tests::{Visitors, code_blocks};
 
 use super::SITE;
 use crate::{
@@ -30,6 +30,7 @@ async fn data_guide_restores_and_moves_to_a_bigger_server() -> Result<()> {
 
         let [plain, compressed] = blocks("Back up and restore")?;
         user.run_script(&(plain + &compressed), 0).await?;
+        internet.judge(user, Visitors::Served).await?;
 
         let [install, dump] = blocks("Run PostgreSQL on one of the hosts")?;
         user.run_script(&install, 0).await?;
@@ -44,6 +45,7 @@ async fn data_guide_restores_and_moves_to_a_bigger_server() -> Result<()> {
             &["data/db/data", "`deployinator data move db --to h2`"],
         )?;
         user.run_script(&moves, 0).await?;
+        internet.judge(user, Visitors::Served).await?;
         assert_eq!(internet.get(SITE)?, "site 200");
         assert_contains(
             &user.cli_over_ssh("hosts uninstall h2 --dry-run", 0).await?,
@@ -52,6 +54,7 @@ async fn data_guide_restores_and_moves_to_a_bigger_server() -> Result<()> {
 
         point_dns_to(user, &[1])?;
         assert!(!user.run_script(&retire, 0).await?.contains("only h1 has"));
+        internet.judge(user, Visitors::Served).await?;
         assert_eq!(internet.get(SITE)?, "site 200");
         let read = r#"cat storage/upload; psql "$DATABASE_URL" -c "TABLE orders""#;
         assert_contains(&in_web(user, read).await?, &["photo", "4711"])

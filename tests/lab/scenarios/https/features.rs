@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use tests::poll_until;
+use tests::{Visitors, poll_until};
 
 use super::{SITE, install_recent_caddy};
 use crate::{
@@ -41,9 +41,10 @@ const COUNT_RELOADS: &str = "journalctl --sync; journalctl -u caddy | grep -c '\
 #[tokio::test(flavor = "multi_thread")]
 async fn site_features_work_with_debians_caddy() -> Result<()> {
     run_scenario(1, async |user: &mut Workstation| {
-        let _internet = Internet::start(user, 0).await?;
+        let internet = Internet::start(user, 0).await?;
         assert_features_work(user).await?;
         assert_caddy_restarts(user).await?;
+        internet.judge(user, Visitors::Served).await?;
         fs::write(user.home.join("scale.toml"), "service.web.instances = 2")?;
         for command in
             ["setup --compress", "hosts configure scale.toml", "remove web --reason test"]

@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use tests::Visitors;
 
 use super::{SITE, manifest};
 use crate::{
@@ -49,6 +50,7 @@ async fn exported_file_builds_the_same_fleet_on_bare_hosts() -> Result<()> {
         }
 
         assert_stale_file_is_refused(user).await?;
+        internet.judge(user, Visitors::Served).await?;
         user.cli_over_ssh("remove web --reason test --yes", 0).await?;
         user.setup(&format!("h1 --service web --domain {DOMAIN} {ACME}"), 0).await?;
         assert_contains(&internet.get(&format!("{SITE}sesame"))?, &[" 401"])

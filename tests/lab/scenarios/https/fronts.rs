@@ -3,7 +3,7 @@
 use std::{fs, process::Stdio, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use tests::poll_until;
+use tests::{Visitors, poll_until};
 use tokio::{
     net::TcpStream,
     process::{Child, Command},
@@ -58,6 +58,7 @@ async fn site_outlives_one_of_two_front_hosts() -> Result<()> {
         ensure!(internet.get(SITE)? == "two 200");
         poll_until("h2 renews", async || serial(user).ok().filter(|serial| *serial != old_serial)).await?;
         load.assert_no_failures("a deploy and a renewal with a dead front host", 0)?;
+        internet.judge(user, Visitors::Served).await?;
         drop(load);
 
         // The balancer does not route to h3, so h2 must forward the ACME challenges for h3's
@@ -67,6 +68,7 @@ async fn site_outlives_one_of_two_front_hosts() -> Result<()> {
         point_dns_to(user, &[2])?;
         user.setup("--no-front h2", 0).await?;
         user.shell(1, "test ! -e /etc/caddy/deployinator")?;
+        internet.judge(user, Visitors::Served).await?;
         ensure!(internet.get(SITE)? == "two 200");
         Ok(())
     })

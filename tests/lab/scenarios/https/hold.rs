@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
+use tests::Visitors;
 use tokio::{process::Command, time::sleep};
 
 use super::{SITE, install_recent_caddy, manifest};
@@ -65,6 +66,7 @@ async fn debians_caddy_holds_requests() -> Result<()> {
         user.cli_over_ssh("hosts configure drain.toml", 0).await?;
         user.cli_over_ssh("hosts upgrade", 0).await?;
         user.hosts[1].power_off();
+        internet.judge(user, Visitors::Served).await?;
         user.cli_over_ssh("hosts configure drain.toml --host h1", 0).await?;
         assert_contains(&user.setup("--export", 0).await?, &["h2 does not answer", "[host.h2]"])?;
         fs::write(user.home.join("drain.toml"), "service.web.balancer.port = 7000")?;
@@ -84,8 +86,8 @@ async fn current_caddy_holds_requests() -> Result<()> {
         assert_requests_are_held(user, &internet).await?;
 
         user.hosts[0].power_off();
-        let output = user.cli_over_ssh("recover --lost h1 --yes", 0).await?;
-        assert_contains(&output, &["data restore web"])
+        let output = user.cli_over_ssh("recover --lost h1 --yes", 1).await?;
+        assert_contains(&output, &["visitors are refused", "data restore web"])
     })
     .await
 }
@@ -109,6 +111,7 @@ async fn assert_requests_are_held(user: &Workstation, internet: &Internet) -> Re
         &user.setup("h2 --service web", 0).await?,
         &["h2 stands by", "data move web --to h2"],
     )?;
+    internet.judge(user, Visitors::Served).await?;
 
     let is_done = AtomicBool::new(false);
     let push = async {

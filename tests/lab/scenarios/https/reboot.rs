@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use tests::poll_until;
+use tests::{Visitors, poll_until};
 
 use super::manifest;
 use crate::{
@@ -84,6 +84,7 @@ async fn plain_reboot_fails_no_request() -> Result<()> {
         ensure!(user.shell(1, SERVICE_PID)? == pid, "the service was restarted");
         reboot(user).await?;
         load.assert_no_failures("a reboot with an upgraded unit", 0)?;
+        internet.judge(user, Visitors::Served).await?;
 
         user.shell(
             1,
@@ -94,6 +95,7 @@ async fn plain_reboot_fails_no_request() -> Result<()> {
         reboot(user).await?;
         user.shell(0, "systemctl start deployinatord")?;
         poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
+        internet.judge(user, Visitors::Served).await?;
         load.assert_no_failures("a reboot without a majority", 0)
     })
     .await

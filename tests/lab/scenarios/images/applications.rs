@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use tests::{code_block, code_blocks, poll_until};
+use tests::{Visitors, code_block, code_blocks, poll_until};
 
 use super::install_docker;
 use crate::{
@@ -56,7 +56,12 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
             &["last copy of the secrets of blog-web: TOKEN", "h1 keeps /var/lib/deployinator/data/redis"],
         )?;
         ensure!(!internet.get(BLOG).is_ok_and(|it| it == "blog 200"));
-        ensure!(files_with(user, 0, "blog-marker|blog.example.com")?.is_empty(), "h1 still has the blog");
+        ensure!(files_with(user, 0, "blog-marker")?.is_empty(), "h1 still has the blog");
+        // The agent forgets a site's certificate at its next scan.
+        poll_until("h1 has forgotten the blog's domain", async || {
+            files_with(user, 0, "blog.example.com").ok()?.is_empty().then_some(())
+        })
+        .await?;
         ensure!(!files_with(user, 0, "cached-marker")?.is_empty(), "the data is gone");
 
         let mounted = "/var/lib/deployinator/data/blog-web";
@@ -81,6 +86,7 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
         let status = user.cli("status --check", 0).await?;
         ensure!(!status.contains("blog") && !status.contains("redis"), "{status}");
         ensure!(user.shell(1, "pgrep -u web")? == shop_pids, "the first application was restarted");
+        internet.judge(user, Visitors::Served).await?;
         load.assert_no_failures("removing them", 2)
     })
     .await

@@ -1,6 +1,8 @@
 //! The commands of the CI job and of an engineer. Both use the builder's Nix store, but each has
 //! its own AWS identity and home.
 
+mod try_on_aws;
+
 use std::{
     env, fs,
     os::unix::fs::{PermissionsExt as _, symlink},
@@ -43,6 +45,8 @@ pub(super) fn install(lab: &Lab) -> Result<()> {
     for (name, script) in [
         ("deployinator-publish", wrapper(publish)),
         ("aws", wrapper(aws)),
+        // `init.sh` would refuse Debian's Nix, which lacks S3. The lab's cache uses HTTP.
+        ("nix", wrapper("[ \"$2\" = prefetch-file ] || exec /usr/bin/nix".to_owned())),
         ("terraform", include_str!("terraform.sh").to_owned()),
     ] {
         fs::write(bin.join(name), script)?;

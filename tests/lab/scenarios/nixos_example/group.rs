@@ -38,6 +38,12 @@ impl Group {
         Ok(Self { size: terraform.group_size()?, name, tags, userdata: terraform.userdata()? })
     }
 
+    /// Gives later instances the userdata of the last `terraform apply`.
+    pub(super) fn update_launch_template(&mut self, terraform: &TerraformState) -> Result<()> {
+        self.userdata = terraform.userdata()?;
+        Ok(())
+    }
+
     pub(super) async fn in_service(&self, lab: &Lab) -> Result<BTreeSet<String>> {
         let states = lab.cloud.lifecycle_states(&self.name).await?.into_iter();
         Ok(states

@@ -1,7 +1,19 @@
-# Stands in for nixpkgs' flake, beside a copy of nixos/tests. repositories.rs fills in the values.
+# Stands in for nixpkgs' flake, beside a copy of nixos/tests and tests/elixir/shop.nix. repositories.rs fills in the values.
 {
   outputs = _: {
-    legacyPackages.x86_64-linux = import ./pkgs.nix { lib = import ./lib.nix; };
+    legacyPackages.x86_64-linux =
+      let pkgs = import ./pkgs.nix { lib = import ./lib.nix; };
+      in pkgs // {
+        beamMinimalPackages.mixRelease = { version, src, env, ... }:
+          import ./shop.nix { inherit version src; broken = env ? SHOP_BROKEN; };
+        # These are Debian's packages.
+        python3.withPackages = select: pkgs.runCommandLocal "python" { } ''
+          /usr/bin/python3 -c 'import ${builtins.concatStringsSep ", " (select { gunicorn = "gunicorn"; httpbin = "httpbin"; })}'
+          mkdir -p $out/bin
+          ln -s /usr/bin/gunicorn $out/bin/
+        '';
+      };
+    lib.genAttrs = (import ./lib.nix).genAttrs;
     lib.nixosSystem = { modules }:
       let
         programs = "@PROGRAMS@";

@@ -74,6 +74,7 @@ pub(super) fn nixpkgs(lab: &Lab, programs: &Path, kernel: &str) -> Result<String
         let file = file?;
         fs::copy(file.path(), nixpkgs.join(file.file_name()))?;
     }
+    fs::copy(format!("{ROOT}/tests/elixir/shop.nix"), nixpkgs.join("shop.nix"))?;
 
     let flake = NIXPKGS_FLAKE.replace("@PROGRAMS@", &programs.display().to_string());
     fs::write(nixpkgs.join("flake.nix"), flake.replace("@KERNEL@", kernel))?;

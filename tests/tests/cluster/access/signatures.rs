@@ -263,7 +263,7 @@ async fn joint_push_migrates_only_after_all_signatures() -> Result<()> {
     let source = fixture.release(&Recipe::good("one"))?;
     fs::copy("/bin/sleep", format!("{source}/bin/worker"))?;
     run_ok(&fixture, &[0], &format!("push {source} --service worker --service web")).await?;
-    tests::wait_for_output(&fixture, "status worker", "web goes first").await?;
+    tests::wait_for_output(&fixture, "status worker", "it is the turn of web").await?;
     wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
     let status = fixture.fleet.status_of(0).await?;
     let rollout = web(&status).and_then(|web| web.active.as_ref()).context("missing rollout")?.id;

@@ -12,7 +12,7 @@ use tests::{
 
 use crate::observability::notifications::receiver::Receiver;
 
-async fn start(mut fixture: TestFleet, web_config: &str) -> Result<TestFleet> {
+pub(super) async fn start(mut fixture: TestFleet, web_config: &str) -> Result<TestFleet> {
     for agent in &fixture.fleet.agents {
         AgentCommand::new(fixture.agent_program(), &agent.config)
             .replace("probe = { kind = \"http\", path = \"/healthz\" }", web_config)?;

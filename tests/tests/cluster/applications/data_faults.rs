@@ -59,7 +59,8 @@ fn target() -> Option<v1::DataTarget> {
     Some(v1::DataTarget { service: "web".into(), host: String::new() })
 }
 
-async fn save(fixture: &TestFleet) -> Result<Transfer> {
+/// Begins a save without a copy on the host, as a command line before 0.8.0 does.
+pub(super) async fn save(fixture: &TestFleet) -> Result<Transfer> {
     let mut client = tests::client(fixture.fleet.addresses()[0].parse()?).await?;
     Ok(client
         .save_data(v1::SaveDataRequest { target: target(), ..Default::default() })
@@ -139,6 +140,29 @@ async fn interrupted_transfers_leave_the_services_running() -> Result<()> {
     poll_until("the draft is gone", async || (workspace_count(&fixture) == 0).then_some(()))
         .await?;
     assert_eq!(fs::read(storage(&fixture).join("large"))?.len(), FILE_BYTES);
+    wait_for_services(&fixture, v1::Availability::In).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn move_stays_stopped_even_if_it_asks_for_a_copy() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, WORKER)?).await?;
+    let mut client = tests::client(fixture.fleet.addresses()[0].parse()?).await?;
+    let request =
+        v1::SaveDataRequest { target: target(), keep_stopped: true, copy_first: true, live: false };
+    let mut transfer = client.save_data(request).await?.into_inner();
+    loop {
+        match transfer.message().await?.context("missing result")?.item {
+            Some(Item::Copy(_)) => bail!("a move has made a copy"),
+            Some(Item::Done(_)) => break,
+            _ => (),
+        }
+    }
+
+    let events = run_ok(&fixture, &[0], "events web --details").await?;
+    assert!(events.contains("move requested") && !events.contains("has ended"), "{events}");
+    wait_for_services(&fixture, v1::Availability::Out).await?;
+    drop(transfer);
     wait_for_services(&fixture, v1::Availability::In).await
 }
 

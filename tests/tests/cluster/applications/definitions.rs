@@ -168,7 +168,7 @@ async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
         ("[service.worker]".into(), "line 6: service.worker: it has no command"),
         ("[service.worker]\ncommand = ['bin/typo']".into(), "the release has no bin/typo"),
         (String::new(), "line 3: service.web: its balancer needs a port"),
-        ("port = 8300".into(), "push with a policy that has beside = false"),
+        ("port = 8300".into(), "policy set beside=false web"),
         (worker_at(8210), "line 7: service.worker: port 8210 is taken by the service web"),
         (worker_at(agent.address.port()), "is taken by the agent"),
         (worker_at(8500), "port 8500 is taken by"),
@@ -189,6 +189,27 @@ async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
         .await?;
     assert_eq!((service_pid(agent)?, fixture.migration_count("missing")), (pid, 0));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn rollback_to_another_port_is_refused_until_beside_is_off() -> Result<()> {
+    let fixture = start(TestFleet::new(1).await?, "beside = 8210").await?;
+    run_ok(&fixture, &[0], "policy set beside=false web").await?;
+    for (name, port) in [("one", 8200), ("two", 8300)] {
+        let source = release(&fixture, name, &format!("port = {port}\n{HTTP_PROBE}"))?;
+        run_ok(&fixture, &[0], &format!("push {source} --wait")).await?;
+    }
+
+    run_ok(&fixture, &[0], "policy set beside=true web").await?;
+    poll_until("the host has the policy", async || {
+        let refusal = (5, "policy set beside=false web");
+        expect_exit(&fixture, &[], 0, "rollback web --dry-run", refusal).await.ok()
+    })
+    .await?;
+    run_ok(&fixture, &[0], "policy set beside=false web").await?;
+    run_ok(&fixture, &[0], "rollback web --wait").await?;
+    served_release(&fixture, 8200).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

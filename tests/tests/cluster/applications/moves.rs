@@ -3,6 +3,7 @@
 mod old_copies;
 mod old_disks;
 mod restores;
+mod saves;
 mod writer;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Stdio};
@@ -181,10 +182,14 @@ async fn save_and_restore_overwrite_nothing() -> Result<()> {
     assert_eq!(archive.metadata()?.permissions().mode() & 0o777, 0o600);
     expect(&save, (64, "already exists")).await?;
     let piped = cli(&fixture, "data save --to - --live --output json").output().await?;
-    // The first two blocks have the label, with the time of the save.
+    // The first two blocks have the label, with the time of the save. The checksum covers them too.
+    let contents = |archive: &[u8]| {
+        let checksum = archive.len() - 2048;
+        [&archive[1024..checksum], &archive[checksum + 512..]].concat()
+    };
     let label = api::archive::Label::read(&piped.stdout);
     assert!(
-        label.is_some() && piped.stdout[1024..] == fs::read(&archive)?[1024..],
+        label.is_some() && contents(&piped.stdout) == contents(&fs::read(&archive)?),
         "standard output should have only the archive"
     );
     assert!(String::from_utf8(piped.stderr)?.contains(r#""verb":"data save""#));

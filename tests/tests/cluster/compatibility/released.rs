@@ -3,6 +3,7 @@
 
 mod answers;
 mod application;
+mod backup;
 mod cli;
 mod fleet_file;
 mod fronts;

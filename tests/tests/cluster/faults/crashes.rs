@@ -273,7 +273,7 @@ async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
             };
             web.holds.iter().any(|hold| {
                 silent(hold)
-                    && hold.text.contains("holds a rollout lock")
+                    && hold.text.contains("holds an upgrade lock")
                     && hold.ends_when.contains("locks break")
             })
         })

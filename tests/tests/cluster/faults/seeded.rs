@@ -3,6 +3,7 @@
 //! Each test runs a few seeds, or the one in `DEPLOYINATOR_SEED`, and reports which seed failed.
 //! `cargo xtask soak` runs more of them.
 
+mod incidents;
 mod losses;
 mod old_disks;
 mod operators;
@@ -14,8 +15,8 @@ use anyhow::{Result, ensure};
 use api::v1;
 use demo::releases::{Defect, Recipe};
 use tests::{
-    Network, ProcessFault, Rng, RolloutUnderLoad, TestFleet, Victim, WAIT_TIMEOUT, policy, seeded,
-    with_own_mounts,
+    Network, ProcessFault, Rng, RolloutUnderLoad, TestFleet, Victim, Visitors, WAIT_TIMEOUT,
+    policy, seeded, with_own_mounts,
 };
 use tokio::time::{Instant, sleep};
 
@@ -53,7 +54,7 @@ async fn run_with_faults(
     }
     rollout.watch = fixture.watch(&rollout.push);
     rollout.assert_outcome(&mut fixture).await?;
-    Ok(())
+    fixture.judge(Visitors::Served).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,7 +144,7 @@ async fn run_with_disk_fault(mut rng: Rng) -> Result<()> {
     restart_until_healthy(&mut fixture).await?;
     rollout.watch = fixture.watch(&rollout.push);
     rollout.assert_outcome(&mut fixture).await?;
-    Ok(())
+    fixture.judge(Visitors::Served).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -193,7 +194,7 @@ async fn rollout_survives_network_faults() -> Result<()> {
         inject_network_faults(rng, &network).await;
         let events = rollout.assert_outcome(&mut fixture).await?;
         ensure!(!events.is_empty(), "the rollout has no events");
-        Ok(())
+        fixture.judge(Visitors::Served).await
     })
     .await
 }

@@ -8,3 +8,4 @@ mod logs;
 mod metrics;
 pub(crate) mod notifications;
 mod results;
+mod site_certificates;

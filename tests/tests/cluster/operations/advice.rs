@@ -84,7 +84,7 @@ async fn advice_breaks_a_dead_hosts_migration_lock() -> Result<()> {
 
     let text = run(&fixture, "status web").await?.text;
     assert!(
-        text.contains("holds the migration lock") && !text.contains("holds a rollout lock"),
+        text.contains("holds the migration lock") && !text.contains("holds an upgrade lock"),
         "{text}"
     );
     let text = follow_advice(&fixture, &text, "locks break").await?;
@@ -137,11 +137,7 @@ async fn advice_fixes_a_slow_start_failure() -> Result<()> {
     let slow = fixture.release(&Recipe { start_ms: 3000, ..Recipe::good("release-2") })?;
     let result = run(&fixture, &format!("push {slow} web --policy {short} --wait")).await?;
     assert_eq!(result.code, 1, "{result:#?}");
-    assert!(
-        result.text.contains("deadlines.healthy") && result.text.contains("--policy"),
-        "{}",
-        result.text
-    );
+    assert!(result.text.contains("policy set deadlines.healthy=5m web"), "{}", result.text);
     follow_advice(&fixture, &result.text, "quarantine").await?;
     let result = run(&fixture, &format!("push {slow} web --policy {long} --wait")).await?;
     assert_eq!(result.code, 0, "{result:#?}");

@@ -2,6 +2,7 @@
 
 mod archives;
 mod channel;
+mod downloads;
 mod https;
 mod redirects;
 mod retention;

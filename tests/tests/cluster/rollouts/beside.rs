@@ -1,6 +1,6 @@
 //! A new release starts beside the old one, at a second port.
 
-use std::{fs, net::TcpListener, time::Duration};
+use std::{net::TcpListener, time::Duration};
 
 use anyhow::{Context, Result};
 use api::v1::{self, HostPhase};
@@ -15,6 +15,7 @@ use tests::{
     wait_for_output, web,
 };
 
+const STOP_FIRST: &str = "policy set beside=false web";
 const RESTART: &str = "restart --service web --wait";
 
 async fn start_fleet(hosts: usize, service_config: &str, first: &Recipe) -> Result<TestFleet> {
@@ -238,14 +239,13 @@ async fn single_copy_service_halts_without_quarantine() -> Result<()> {
     let load = fixture.load()?;
     let second = fixture.release(&recipe("r2"))?;
     for command in [RESTART.to_owned(), format!("push {second} --service web --wait")] {
-        let output = expect_exit(&fixture, &[], 0, &command, (3, "unable to run twice")).await?;
-        assert!(output.contains("the lock is taken"), "{output}");
+        let output = expect_exit(&fixture, &[], 0, &command, (3, STOP_FIRST)).await?;
+        assert!(output.contains("the lock is taken") && !output.contains("twice"), "{output}");
     }
     assert_eq!(load.stop().await.failed, 0);
     assert_eq!(web(&fixture.fleet.status().await?).context("missing web")?.quarantine, []);
-    let file = fixture.dir().join("replace.toml");
-    fs::write(&file, "beside = false\nsoak = '200ms'")?;
-    run_ok(&fixture, &[0], &format!("policy set {} --service web", file.display())).await?;
+    wait_for_output(&fixture, "status", STOP_FIRST).await?;
+    run_ok(&fixture, &[0], STOP_FIRST).await?;
     run_ok(&fixture, &[0], "resume --service web").await?;
     run_ok(&fixture, &[0], "watch --service web").await.map(drop)
 }

@@ -142,5 +142,44 @@ async fn push_of_an_older_commit_is_not_silent() -> Result<()> {
     git("checkout HEAD~")?;
     let strict = [("DEPLOYINATOR_STRICT".to_owned(), "1".to_owned())];
     expect_exit(&fixture, &strict, 0, &push, (5, WARNING)).await?;
-    expect_exit(&fixture, &[], 0, &push, (0, WARNING)).await.map(drop)
+    expect_exit(&fixture, &[], 0, &push, (0, WARNING)).await?;
+
+    // Two colleagues have each committed a file. Strict scripts passed this before it was noticed.
+    let commit_file = |name: &str| {
+        fs::write(format!("{root}/{name}"), name)?;
+        git("add .")?;
+        git(&format!("commit --no-gpg-sign -m {name}"))
+    };
+    commit_file("fix")?;
+    git("tag fix")?;
+    assert!(!run_ok(&fixture, &[0], &push).await?.contains("undo"));
+    git("checkout HEAD~")?;
+    commit_file("feature")?;
+    let dry_run = push.replace("--wait", "--dry-run");
+    expect_exit(&fixture, &strict, 0, &dry_run, (0, "lacks 1 of its commits")).await?;
+    git("cherry-pick --no-gpg-sign fix")?;
+    assert!(!run_ok(&fixture, &[0], &push).await?.contains("undo"), "the fix was carried over");
+
+    // A colleague has deployed a commit that this checkout has never fetched.
+    let other = fixture.release(&Recipe::good("colleague"))?;
+    run_ok(&fixture, &[0], &format!("push {other} --git-rev {} --wait", "ab".repeat(20))).await?;
+    expect_exit(&fixture, &strict, 0, &push, (0, "which this checkout lacks")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn rollback_that_only_cancels_a_push_says_which_release_stays() -> Result<()> {
+    let (fixture, _) = after_three_releases().await?;
+    for (number, format) in ["text", "json"].into_iter().enumerate() {
+        let source = fixture.release(&Recipe::good(&format!("waiting-{number}")))?;
+        // Staging waits, because the script's interpreter is missing.
+        fs::write(format!("{source}/bin/serve"), "#!/no/such/interpreter\n")?;
+        expect_exit(&fixture, &[], 0, &format!("push {source} --until held"), (3, "")).await?;
+
+        // `run_cli` also compares the exit code with the one in the JSON.
+        let output = run_ok(&fixture, &[0], &format!("rollback --wait --output {format}")).await?;
+        assert!(output.contains("web stays on ") && !output.contains("rolls back to"), "{output}");
+        assert!(output.contains("roll back again"), "{output}");
+    }
+    Ok(())
 }

@@ -6,6 +6,7 @@ mod held_socket;
 mod init;
 mod instances;
 mod instances_at_once;
+mod overridden_variables;
 mod probes;
 mod readiness;
 pub(crate) mod reboots;

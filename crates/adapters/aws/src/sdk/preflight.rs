@@ -124,13 +124,13 @@ impl TargetGroups {
         }
         let is_new = progress.group.is_none();
         let mut result = self.resume_preflight(group_state, target, zone, &mut progress).await;
-        if !is_new && result.as_ref().is_err_and(|fault| fault.kind == FaultKind::Permanent) {
+        if !is_new && result.as_ref().is_err_and(|fault| fault.kind.is_permanent()) {
             // The cached results may predate a fix, so check again from the start.
             *progress =
                 PreflightProgress { began: Some(Instant::now()), ..PreflightProgress::default() };
             result = self.resume_preflight(group_state, target, zone, &mut progress).await;
         }
-        if result.as_ref().err().is_none_or(|fault| fault.kind == FaultKind::Permanent) {
+        if result.as_ref().err().is_none_or(|fault| fault.kind.is_permanent()) {
             // The preflight has finished. The next one must not reuse its results.
             *progress = PreflightProgress::default();
         }

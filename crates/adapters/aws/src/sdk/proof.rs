@@ -21,7 +21,7 @@ pub use aws_credential_types::Credentials;
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 use httpclient::{Client, Url};
 use model::ClusterId;
-use ports::{Fault, FaultKind};
+use ports::{Fault, FaultKind, format::hex};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -233,10 +233,6 @@ fn with_signature(mut request: HttpRequest, proof: &Proof) -> Result<HttpRequest
         }
     }
     Ok(request)
-}
-
-fn hex(bytes: &[u8; 32]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! Implements [`Balancer`] for ELB target groups.
+//! Implements [`Balancer`] for the target groups of an ALB or NLB.
+//!
+//! A host that holds the upgrade lock calls `leave`, which deregisters it from its service's groups,
+//! and polls `health` until the drain is over. After the restart it calls `join`, and polls
+//! `health` until it is in service. Those three functions are in `impl Balancer`, below.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +15,10 @@ use aws_sdk_elasticloadbalancingv2::{
     types::{TargetDescription, TargetGroup, TargetHealthDescription},
 };
 use futures_util::future::join_all;
-use ports::{Balancer, Fault, FaultKind, Target, TargetHealth, balancer::combine_health};
+use ports::{
+    Balancer, Fault, FaultKind, Target, TargetHealth,
+    balancer::{combine_groups, combine_results},
+};
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -36,7 +43,8 @@ const MIN_NLB_DRAIN: Duration = Duration::from_secs(120);
 /// A shorter drain behind an ALB gets a warning. Users report new requests for about 10 s after a
 /// deregistration, although AWS documents none.
 const ADVISED_ALB_DRAIN_SECS: u64 = 15;
-/// How long the delay is cached, so that instances that deregister together share one request.
+/// How long a group's deregistration delay is cached, so that instances that deregister together
+/// share one request.
 const DELAY_TTL: Duration = Duration::from_secs(10);
 /// Timeout for optional lookups, such as the deregistration delay. The drain proceeds without their
 /// result.
@@ -179,7 +187,7 @@ impl TargetGroups {
         Err(Fault::new(FaultKind::Permanent, format!("register {}", target.host), message))
     }
 
-    /// Like [`Self::check_lifecycle`], but also deregisters the target on failure. The target may
+    /// Runs [`Self::check_lifecycle`], and deregisters the target if that fails. The target may
     /// just have been registered, possibly by a call whose response was lost. A deregistration
     /// error takes precedence over the lifecycle error, so that the caller retries.
     async fn check_lifecycle_or_deregister(&self, target: &Target) -> Result<(), Fault> {
@@ -190,7 +198,7 @@ impl TargetGroups {
         checked
     }
 
-    /// The group's drain time. Cached only briefly, because operators can change it at any time.
+    /// The group's drain time. It is cached only briefly, because operators can change it.
     pub(super) async fn drain_time(&self, group_state: &GroupState) -> Result<Duration, Fault> {
         let is_network = self.kind(group_state).await?.is_network;
         let mut cached = group_state.drain.lock().await;
@@ -343,12 +351,13 @@ impl Balancer for TargetGroups {
             join_all(self.groups.iter().map(|group_state| self.register(group_state, target)))
                 .await,
         )?;
-        // Check again: Auto Scaling may have begun termination, and deregistered the target just
-        // before this registration.
+        // The lifecycle is checked again, because Auto Scaling may have begun termination, and
+        // deregistered the target just before this registration.
         self.check_lifecycle_or_deregister(target).await
     }
 
-    /// Succeeds with `None` if the drain time cannot be read.
+    /// Deregisters the target from all groups, and returns the longest drain time, or `None` if
+    /// that time cannot be read.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
         let drain_times = timeout(
             LOOKUP_TIMEOUT,
@@ -379,9 +388,7 @@ impl Balancer for TargetGroups {
         let per_group =
             join_all(self.groups.iter().map(|group_state| self.health_in(group_state, target)))
                 .await;
-        let per_group: Vec<(&str, TargetHealth)> =
-            per_group.into_iter().collect::<Result<_, Fault>>()?;
-        Ok(combine_health(&per_group))
+        combine_groups(per_group)
     }
 
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
@@ -456,9 +463,10 @@ fn connection_termination_warning(
     })
 }
 
-/// Returns the first error, if any.
+/// Returns the first error, if any. The error of a missing group is returned only if there is no
+/// other.
 fn first_error(results: Vec<Result<(), Fault>>) -> Result<(), Fault> {
-    results.into_iter().collect()
+    combine_results(results).map(drop)
 }
 
 pub(super) fn health_of(entry: &TargetHealthDescription, is_network: bool) -> Health<'_> {

@@ -100,7 +100,7 @@ impl Fixture for BalancerFixture {
         let cause = match kind {
             FaultKind::Throttled => Cause::Throttle,
             FaultKind::Transient => Cause::Html,
-            FaultKind::Permanent => Cause::Denied,
+            FaultKind::Permanent | FaultKind::MissingGroup => Cause::Denied,
         };
         self.account
             .control

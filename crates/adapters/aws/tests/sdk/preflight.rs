@@ -22,7 +22,7 @@ async fn preflight_errors_name_the_cause() {
         let (balancer, target) =
             balancer_and_target(&account.session(), &[group], host, service.address);
         let fault = balancer.check(&target).await.expect_err("preflight should fail");
-        assert_eq!(fault.kind, FaultKind::Permanent, "{fault:?}");
+        assert!(fault.kind.is_permanent(), "{fault:?}");
         ports::fault::Chain(&fault).to_string()
     };
     let (balancer, target) =

@@ -8,12 +8,13 @@ use std::{
 
 use model::StageProgress;
 use ociimage::{Blob, Files as _, Layout, Platform, Selection};
+use ports::format::hex;
 
 use super::{fetches::TempFolder, unpack::Unpacked};
 use crate::{
     error::StoreError,
     limits::Limits,
-    listing::{FileHash, hex},
+    listing::FileHash,
     release_dir::ReleaseDir,
     tree::{Bounds, PRIVATE, Tree},
 };

@@ -107,7 +107,7 @@ fn write_archive(
     let mut written = tar.into_inner().and_then(Encoder::finish).map_err(write_error)?;
     written.flush().map_err(write_error)?;
     Ok(Packed {
-        sha256: hex(&written.hash.finalize().into()),
+        sha256: hex(&written.hash.finalize()),
         bytes: written.bytes,
         release: listing.id(),
     })

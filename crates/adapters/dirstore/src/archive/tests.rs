@@ -74,7 +74,7 @@ impl FakeOrigin {
     /// Stores an archive and returns its URL.
     fn put(&self, bytes: Vec<u8>) -> String {
         let address =
-            format!("https://releases.example/web-{}.tar.zst", hex(&Sha256::digest(&bytes).into()));
+            format!("https://releases.example/web-{}.tar.zst", hex(&Sha256::digest(&bytes)));
         self.lock().archives.insert(address.clone(), bytes.into());
         address
     }
@@ -113,7 +113,7 @@ impl Origin for FakeOrigin {
         let tag = Some(if state.has_mirrors {
             state.offsets.len().to_string()
         } else {
-            hex(&Sha256::digest(&whole).into())
+            hex(&Sha256::digest(&whole))
         });
         let length = Some(whole.len() as u64).filter(|_| !state.no_length);
         let rest = whole.slice(usize::try_from(from).unwrap()..);
@@ -228,8 +228,7 @@ impl Fixture for TestStore {
     }
     async fn tamper(&self, release: &ReleaseId) {
         let serve = self.releases().join(release.as_str()).join("bin/serve");
-        let content =
-            hex(&Sha256::digest(fs::read(&serve).expect("release should be staged")).into());
+        let content = hex(&Sha256::digest(fs::read(&serve).expect("release should be staged")));
         let copy = self.releases().join(".originals/files").join(content);
         let copy_created = async {
             while !copy.exists() {

@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
 };
 
-use ports::{origin::Bytes, store::Target};
+use ports::{format::format_bytes, origin::Bytes, store::Target};
 use tokio::sync::mpsc::Receiver;
 
 use super::{
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     error::StoreError,
-    limits::{Limits, format_bytes},
+    limits::Limits,
     listing::Listing,
     release_dir::ReleaseDir,
     tree::{Bounds, Tree, read_error, relative_path},

@@ -24,7 +24,7 @@ use crate::{
     caches::unreadable,
     command::Invocation,
     content,
-    error::StoreError,
+    error::{Origin, StoreError},
     info::{Info, Settings, path_infos},
     path::StorePath,
     staging::FETCH_TIMEOUT,
@@ -178,16 +178,10 @@ impl Inner {
             {
                 return Err(StoreError::MayNotImport { cache });
             }
-            Err(StoreError::Nix { source, .. })
-                if source.stderr_contains("not signed by any of the keys") =>
-            {
-                let signatures =
-                    vec!["a different key with the same name as a trusted key".to_owned()];
-                return Err(StoreError::NotSigned {
-                    path: root.to_string(),
-                    signatures,
-                    keys: settings.key_names(),
-                });
+            Err(StoreError::Nix { action, source }) => {
+                let rejected = self.rejected_paths(&source);
+                let cause = self.explain_import_rejection(rejected, received, &settings).await;
+                return Err(cause.unwrap_or(StoreError::Nix { action, source }));
             }
             realised => realised?,
         };
@@ -208,6 +202,25 @@ impl Inner {
         // Uploaded paths are not in any binary cache, so repair damaged ones now, while the
         // parcel's copy is available.
         self.repair(&present, Some(&caches)).await
+    }
+
+    /// Explains the paths whose signatures Nix rejected. A parcel omits the paths that a cache has,
+    /// so they may come from either.
+    async fn explain_import_rejection(
+        &self,
+        rejected: Vec<StorePath>,
+        received: &[ClosurePath],
+        settings: &Settings,
+    ) -> Option<StoreError> {
+        for path in rejected {
+            if received.iter().any(|entry| entry.path == path.as_str()) {
+                return Some(StoreError::wrong_key(&path, Origin::Upload, settings));
+            }
+            if let Some(cause) = self.explain_rejection(&path, settings).await {
+                return Some(cause);
+            }
+        }
+        None
     }
 
     async fn export(
@@ -245,6 +258,7 @@ fn check_signers(
     };
     Err(StoreError::NotSigned {
         path: entry.path.clone(),
+        origin: Origin::Upload,
         signatures: entry.signed_by.clone(),
         keys: settings.key_names(),
     })
@@ -256,13 +270,7 @@ fn is_trusted(settings: &Settings, root: &StorePath, entry: &ClosurePath) -> boo
 }
 
 fn classify_error(release: &ReleaseId, error: StoreError) -> ResolveSourceError {
-    let next = match error {
-        StoreError::NotSigned { .. } => {
-            Some("push again with `--nix-key FILE`, where FILE has the secret key of a trusted key")
-        }
-        _ => error.push_advice(),
-    };
-    match next {
+    match error.push_advice() {
         Some(next) => ResolveSourceError::Invalid {
             source_name: release.to_string(),
             problem: error.to_string(),

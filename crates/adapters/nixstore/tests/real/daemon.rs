@@ -86,7 +86,7 @@ async fn store_works_through_daemon() {
 }
 
 /// Simulates a non-root agent that takes its caches and keys from `nix.conf`.
-fn untrusted_store(nix: &TestNix, cache: &str) -> (Daemon, Store) {
+pub(crate) fn untrusted_store(nix: &TestNix, cache: &str) -> (Daemon, Store) {
     let conf = format!("substituters = {cache}\ntrusted-public-keys = {}\n", nix.key);
     fs::write(nix.path("etc/nix.conf"), conf).unwrap();
     let (daemon, options) = start_daemon(nix, "nobody");

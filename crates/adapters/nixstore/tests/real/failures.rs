@@ -34,7 +34,7 @@ fn release(path: &str) -> Release {
 }
 
 /// Expects staging to fail and leave nothing staged. Returns the fault's kind and message.
-async fn stage_error(store: &Store, path: &str) -> (FaultKind, String) {
+pub(crate) async fn stage_error(store: &Store, path: &str) -> (FaultKind, String) {
     let fault =
         store.stage(&release(path), &Progress::ignored()).await.expect_err("staging should fail");
     assert!(
@@ -45,7 +45,7 @@ async fn stage_error(store: &Store, path: &str) -> (FaultKind, String) {
 }
 
 /// Expects the push to be rejected. Returns the problem and the advice.
-async fn resolve_error(store: &Store, source: &str) -> (String, String) {
+pub(crate) async fn resolve_error(store: &Store, source: &str) -> (String, String) {
     match store.resolve(source).await {
         Err(ResolveSourceError::Invalid { source_name, problem, next }) => {
             assert_eq!(source_name, source);
@@ -61,7 +61,7 @@ fn store_with(nix: &TestNix, change: impl FnOnce(&mut Options)) -> Store {
     Store::open(options).expect("open the store")
 }
 
-fn assert_contains(text: &str, fragments: &[&str]) {
+pub(crate) fn assert_contains(text: &str, fragments: &[&str]) {
     for fragment in fragments {
         assert!(text.contains(fragment), "{fragment:?} is not in {text:?}");
     }

@@ -9,6 +9,7 @@ mod daemon;
 mod failures;
 mod parcels;
 mod pushes;
+mod signatures;
 mod staging;
 mod test_nix;
 mod world;

@@ -33,6 +33,8 @@ derivation {
 /// The contents of a test release.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Recipe {
+    /// With a name, building the recipe again gives the same store path.
+    pub(crate) name: Option<&'static str>,
     /// The shell code of `bin/serve`.
     pub(crate) serve: String,
     /// The shell code of `bin/migrate`. If empty, the file is omitted.
@@ -140,7 +142,7 @@ impl TestNix {
     pub(crate) fn build(&self, recipe: &Recipe) -> String {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let expression = self.path("release.nix");
-        let name = format!("web-{number}");
+        let name = recipe.name.map_or(format!("web-{number}"), str::to_owned);
         let pad = recipe.pad.to_string();
         let mut args = vec!["--no-out-link", path_str(&expression), "--option", "sandbox", "false"];
         args.extend(["--option", "build-users-group", "", "--option", "substituters", ""]);
@@ -174,6 +176,22 @@ impl TestNix {
         self.run("nix", &["copy", "--to", &cache, path]);
     }
 
+    /// Runs a Nix command that a message suggests, with the trusted key. Returns its stderr.
+    pub(crate) fn run_advised(&self, command: &str, cache: &str, path: &str) -> String {
+        let secret = self.path("cache-1.sec");
+        let mut words = command.split(' ').map(|word| match word {
+            "FILE" => path_str(&secret),
+            "CACHE" => cache,
+            "PATH" => path,
+            word => word,
+        });
+        let program = words.next().expect("command should have a program");
+        let output = self.try_run(program, &words.collect::<Vec<_>>());
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.success(), "{command}: {stderr}");
+        stderr
+    }
+
     /// Runs the garbage collector.
     pub(crate) fn collect_garbage(&self) {
         self.run("nix-store", &["--gc"]);
@@ -204,6 +222,11 @@ impl TestNix {
         }
         fs::write(&serve, "something else").expect("modify the store path");
     }
+}
+
+/// The Nix commands that a message has in backticks.
+pub(crate) fn advised_commands(message: &str) -> Vec<&str> {
+    message.split('`').skip(1).step_by(2).filter(|text| text.starts_with("nix ")).collect()
 }
 
 /// The hash part of a store path, which caches use in their file names.

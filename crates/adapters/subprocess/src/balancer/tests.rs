@@ -71,7 +71,7 @@ impl Fixture for ScriptFixture {
         let code = match kind {
             FaultKind::Throttled => "75",
             FaultKind::Transient => "1",
-            FaultKind::Permanent => "78",
+            FaultKind::Permanent | FaultKind::MissingGroup => "78",
         };
         self.0.write("fail", code);
     }

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use model::{
     HostId,
+    advice::RemoveHost,
     fleet::{Ban, Fleet, Refusal},
 };
 
@@ -42,8 +43,9 @@ impl Leadership {
             return Ok(());
         }
         Err(Refusal::NotNow(format!(
-            "with {ban} banned, only {remaining} of {} voters would be reachable, which is not a majority: start the unreachable voters, or first replace a voter with `deployinator hosts remove HOST --reason WHY`",
-            voters.len()
+            "with {ban} banned, only {remaining} of {} voters would be reachable, which is not a majority: start the unreachable voters, or first replace a voter with `{}`",
+            voters.len(),
+            RemoveHost::ANY
         )))
     }
 }

@@ -1,7 +1,10 @@
 //! Detects differences between hosts in TLS, roles, signature requirements, notification targets,
 //! variables and clocks, and certificates that expire soon.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::SystemTime,
+};
 
 use model::{
     HostId, ServiceName,
@@ -10,16 +13,18 @@ use model::{
     planner::jobs::MAX_CLOCK_SKEW_MS,
     time::WallTime,
 };
-use tls::{Expiries, Expiry};
+use tls::{Expiries, Expiry, Stage};
 
 /// The reason why a fleet with older agents gets no notifications.
 pub(crate) const LEVEL_NOTICE: &str =
     "sends no notifications below fleet level 3: upgrade all agents";
 
 const MAX_NOTICES: usize = 16;
-const MAX_NOTICE_CHARS: usize = 400;
+const MAX_NOTICE_CHARS: usize = 1000;
 const MAX_TARGETS: usize = 64;
 const MAX_SERVICES: usize = 256;
+const MAX_DOMAINS: usize = 256;
+const MAX_DOMAIN_BYTES: usize = 253;
 /// Enough for the 16 target groups that a service may have.
 const MAX_BALANCER_BYTES: usize = 4096;
 /// Enough for any IPv6 network.
@@ -39,6 +44,8 @@ pub(crate) struct HostProfile {
     pub(crate) keys: Vec<KeyId>,
     /// The expiry dates of the host's certificate and CA, if they are near.
     pub(crate) expiries: Expiries,
+    /// The certificates of this front host whose renewal is overdue.
+    pub(crate) site_certificates: Vec<api::v1::SiteCertificate>,
     /// The services for which the host requires signatures.
     pub(crate) signed_services: BTreeSet<String>,
     pub(crate) notify_targets: Vec<String>,
@@ -104,6 +111,20 @@ impl HostProfile {
         });
         sites.fronts.truncate(MAX_SERVICES);
         sites
+    }
+
+    /// Filters a remote host's certificates. Each domain is quoted in advice to operators, so it
+    /// must look like one.
+    pub(crate) fn bounded_certificates(
+        reported: &[api::v1::SiteCertificate],
+    ) -> Vec<api::v1::SiteCertificate> {
+        let valid = reported.iter().filter(|certificate| {
+            let domain = &certificate.domain;
+            certificate.service.parse::<ServiceName>().is_ok()
+                && domain.len() <= MAX_DOMAIN_BYTES
+                && domain.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
+        });
+        valid.take(MAX_DOMAINS).cloned().collect()
     }
 
     pub(crate) fn bounded_variables(
@@ -285,5 +306,9 @@ impl HostProfiles {
 /// together share one notice.
 fn expiry_notice(subject: &str, expiry: Expiry, remedy: &str) -> String {
     let expires = if expiry.has_passed() { "expired" } else { "expires" };
-    format!("its {subject} {expires} on {}: {remedy}", expiry.date())
+    let text = format!("its {subject} {expires} on {}: {remedy}", expiry.date());
+    if expiry.stage(SystemTime::now()) < Stage::Urgent {
+        return text;
+    }
+    format!("{}, because {text}", api::v1::Notice::RENEWAL_DUE)
 }

@@ -76,7 +76,10 @@ impl Link {
     ) -> Result<(), Redirect> {
         let cluster = self.inner.cluster.to_string();
         let sightings = reports.to_vec();
-        let millis = |expiry: Option<tls::Expiry>| expiry.map_or(0, |it| tls::wall_time(it.0).0);
+        let millis = |expiry: Option<tls::Expiry>| expiry.map_or((0, 0), tls::Expiry::to_millis);
+        let (certificate_expires_ms, certificate_lifetime_ms) =
+            millis(profile.expiries.certificate);
+        let (ca_expires_ms, ca_lifetime_ms) = millis(profile.expiries.ca);
         let request = SightRequest {
             version: VERSION,
             cluster,
@@ -86,8 +89,11 @@ impl Link {
             notices: profile.notices.clone(),
             clock_ms: host::clock::wall().0,
             may_relay: true,
-            certificate_expires_ms: millis(profile.expiries.certificate),
-            ca_expires_ms: millis(profile.expiries.ca),
+            certificate_expires_ms,
+            certificate_lifetime_ms,
+            ca_expires_ms,
+            ca_lifetime_ms,
+            site_certificates: profile.site_certificates.clone(),
             signed_services: profile.signed_services.iter().cloned().collect(),
             notify_targets: profile.notify_targets.clone(),
             silent_balancers: profile.silent_balancers.clone(),

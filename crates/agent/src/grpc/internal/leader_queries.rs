@@ -35,7 +35,7 @@ pub(crate) async fn target_health(
     let result = groups.health(group, &target, Duration::from_millis(request.age_ms)).await;
     let (health, age) = result.map_err(|fault| match fault.kind {
         FaultKind::Throttled => Status::resource_exhausted(Chain(&fault).to_string()),
-        FaultKind::Transient | FaultKind::Permanent => {
+        FaultKind::Transient | FaultKind::Permanent | FaultKind::MissingGroup => {
             Status::unavailable(Chain(&fault).to_string())
         }
     })?;

@@ -3,7 +3,7 @@
 use std::{
     pin::Pin,
     sync::{Arc, OnceLock},
-    time::{Duration, UNIX_EPOCH},
+    time::Duration,
 };
 
 use api::v1::{
@@ -117,14 +117,17 @@ impl InternalService {
         let clock_ms = sighting.clock_ms;
         let ahead_ms =
             if clock_ms == 0 { None } else { clock_ms.checked_signed_diff(clock::wall().0) };
-        let expiry = |ms| (ms != 0).then(|| Expiry(UNIX_EPOCH + Duration::from_millis(ms)));
         let profile = HostProfile {
             keys: key.into_iter().collect(),
             expiries: Expiries {
-                certificate: expiry(sighting.certificate_expires_ms),
-                ca: expiry(sighting.ca_expires_ms),
+                certificate: Expiry::from_millis(
+                    sighting.certificate_expires_ms,
+                    sighting.certificate_lifetime_ms,
+                ),
+                ca: Expiry::from_millis(sighting.ca_expires_ms, sighting.ca_lifetime_ms),
             }
             .near(),
+            site_certificates: HostProfile::bounded_certificates(&sighting.site_certificates),
             signed_services: sighting
                 .signed_services
                 .iter()
@@ -299,6 +302,7 @@ impl Agent for InternalService {
                     .flat_map(|it| [&it.service, &it.host]),
             )
             .chain(sighting.site_fronts.iter().flat_map(|it| [&it.service, &it.source]))
+            .chain(sighting.site_certificates.iter().flat_map(|site| [&site.service, &site.domain]))
             .chain([&sighting.roles, &sighting.host])
             .map(|text| text.len() + 2);
         let fits = sighting.sightings.len() + texts.sum::<usize>() <= MAX_STATUS_BYTES;
@@ -393,8 +397,9 @@ impl Agent for InternalService {
         request: Request<CheckDefinitionRequest>,
     ) -> Result<Response<CheckDefinitionResponse>, Status> {
         let request = request.into_inner();
-        self.membership(request.version, &request.cluster)?;
-        host_checks::check_local(self.backend.handle.context(), request).await.map(Response::new)
+        let membership = self.membership(request.version, &request.cluster)?;
+        let context = self.backend.handle.context();
+        host_checks::check_local(context, &membership.link, request).await.map(Response::new)
     }
 
     async fn track(

@@ -3,7 +3,7 @@
 
 mod system;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use api::{Push, Stale, reasons, refusal, v1};
 use model::{
@@ -20,7 +20,7 @@ use tonic::Status;
 use super::{
     dispatch::{Dispatcher, Incoming},
     forwarded::Forwarded,
-    host_checks::Warnings,
+    host_checks::{Purpose, Warnings},
     routing::Client,
 };
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) async fn push(
     dispatcher.check_readable(&push.clone().into_mutation(release.clone())).await?;
     let warnings = if is_direct {
         dispatcher.check_name(&incoming, &release).await?;
-        dispatcher.check_on_hosts(&push, &release).await?
+        dispatcher.check_on_hosts(&push, &release, Purpose::DryRun).await?
     } else {
         Warnings::default()
     };
@@ -61,14 +61,6 @@ pub(crate) async fn push(
     } else {
         None
     };
-    let mut obstacles = Vec::new();
-    for service in push.services() {
-        obstacles.push(if is_direct && !is_system {
-            local_obstacle(dispatcher, service, &release).await
-        } else {
-            None
-        });
-    }
     let message =
         v1::PreviewPushRequest { release: Some(release.clone().into()), ..incoming.message };
     let incoming = Incoming { message, ..incoming };
@@ -86,8 +78,17 @@ pub(crate) async fn push(
     first.warnings.extend(warnings.all());
     first.data_warnings = warnings.data;
     let also = std::mem::take(&mut first.also);
-    let previews = [first].into_iter().chain(also).zip(obstacles);
-    Ok(combine(previews.map(|(preview, obstacle)| with_obstacles(preview, obstacle)).collect()))
+    let mut previews = Vec::new();
+    for preview in [first].into_iter().chain(also) {
+        let obstacles: Vec<(HostId, String)> = warnings
+            .staging_obstacles
+            .iter()
+            .filter(|obstacle| obstacle.service.as_str() == preview.service)
+            .map(|obstacle| (obstacle.host.clone(), obstacle.why.clone()))
+            .collect();
+        previews.push(with_obstacles(preview, obstacles));
+    }
+    Ok(combine(previews))
 }
 
 /// Checks that the caller may make this push, by applying it to a copy of the fleet. The simulation
@@ -162,7 +163,7 @@ async fn simulate(
     });
     let simulated = match simulated.await {
         Ok(Ok(simulated)) => simulated,
-        Ok(Err(refused)) => return Err(refusal::refused_for_service(&service, &refused)),
+        Ok(Err(refused)) => return Err(refusal::refused_in_fleet(&fleet, &service, &refused)),
         Err(error) => return Err(Status::internal(format!("cannot simulate the push: {error}"))),
     };
     let previews =
@@ -210,22 +211,6 @@ fn describe(
         ))
     });
     with_obstacles(preview, obstacles)
-}
-
-/// Checks whether anything on this host blocks the release now. Its last status report may be
-/// seconds old, and did not consider this release.
-async fn local_obstacle(
-    dispatcher: &Dispatcher,
-    service: &ServiceName,
-    release: &Release,
-) -> Option<(HostId, String)> {
-    let settings = dispatcher.context().settings.clone();
-    let service = service.clone();
-    let root = PathBuf::from(&release.source);
-    let release = release.clone();
-    let host = settings.agent.host.clone();
-    let check = move || host::checks::service::obstacle(&settings, &service, &root, &release);
-    Some((host, tokio::task::spawn_blocking(check).await.ok()??))
 }
 
 /// Adds a hold for each host that could not start the release, unless the push has nothing to do.

@@ -13,9 +13,9 @@ use api::{Push, refusal, v1};
 use futures_util::future::join_all;
 use host::checks::{
     definition::{self, PushOptions},
-    exposed_ports,
+    exposed_ports, variables,
 };
-use model::{Release, ServiceName, secrets::list};
+use model::{HostId, Release, ServiceName, secrets::list};
 use tokio::{task::spawn_blocking, time::timeout};
 use tonic::Status;
 
@@ -44,6 +44,21 @@ pub(super) struct Warnings {
     /// The jobs that the release adds, changes or removes. They are reported apart from the
     /// warnings.
     pub(super) job_changes: Vec<String>,
+    /// In a dry run: the reasons why staging would wait.
+    pub(super) staging_obstacles: Vec<StagingObstacle>,
+}
+
+pub(super) struct StagingObstacle {
+    pub(super) service: ServiceName,
+    pub(super) host: HostId,
+    pub(super) why: String,
+}
+
+/// A real push leaves the slower checks to staging, where a host repeats them until they pass.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Push,
+    DryRun,
 }
 
 impl Warnings {
@@ -58,19 +73,44 @@ impl Dispatcher {
         &self,
         push: &Push,
         release: &Release,
+        purpose: Purpose,
     ) -> Result<Warnings, Status> {
         let store = self.context().store.clone();
         let id = release.id.clone();
         let known_ports =
             spawn_blocking(move || store.exposed_ports(&id)).await.unwrap_or_default();
         let known_ports: Vec<u32> = known_ports.into_iter().map(u32::from).collect();
-        let (warnings, exposed) = self.check_services_on_hosts(push, release, &known_ports).await?;
+        let (warnings, exposed) =
+            self.check_services_on_hosts(push, release, &known_ports, purpose).await?;
         if exposed.len() <= known_ports.len() {
             return Ok(warnings);
         }
         // The image was uploaded to another host, which has now reported its exposed ports. Check
         // again, so that the remaining hosts validate those ports too.
-        Ok(self.check_services_on_hosts(push, release, &exposed).await?.0)
+        Ok(self.check_services_on_hosts(push, release, &exposed, purpose).await?.0)
+    }
+
+    /// Refuses a rollback that would wait at every host until the policy changes. Any other
+    /// obstacle may pass, and must not prevent a rollback.
+    pub(super) async fn check_overlap(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+    ) -> Result<(), Status> {
+        let push = Push {
+            service: service.clone(),
+            source: release.source.clone(),
+            policy: None,
+            by: Default::default(),
+            provenance: Default::default(),
+            options: Default::default(),
+        };
+        match self.check_services_on_hosts(&push, release, &[], Purpose::Push).await {
+            Err(refusal) if refusal.message().contains(definition::OVERLAP_OBSTACLE) => {
+                Err(refusal)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks each service of the push. Returns the warnings, and all exposed ports of the image
@@ -80,10 +120,11 @@ impl Dispatcher {
         push: &Push,
         release: &Release,
         exposed: &[u32],
+        purpose: Purpose,
     ) -> Result<(Warnings, Vec<u32>), Status> {
         let services = push.services().filter(|service| !service.is_system());
         let checks: Vec<_> = services
-            .map(|service| self.check_service_on_hosts(push, service, release, exposed))
+            .map(|service| self.check_service_on_hosts(push, service, release, exposed, purpose))
             .collect();
         let mut all = Warnings::default();
         let mut reported = BTreeSet::new();
@@ -91,6 +132,7 @@ impl Dispatcher {
             let (warnings, answers) = checked?;
             all.data.extend(warnings.data);
             all.job_changes.extend(warnings.job_changes);
+            all.staging_obstacles.extend(warnings.staging_obstacles);
             all.settings.extend(warnings.settings);
             all.settings.extend(merge_warnings(&answers));
             reported.extend(answers.into_values().flat_map(|answer| answer.exposed_ports));
@@ -106,6 +148,7 @@ impl Dispatcher {
         service: &ServiceName,
         release: &Release,
         exposed: &[u32],
+        purpose: Purpose,
     ) -> Result<(Warnings, Answers), Status> {
         self.check_one_data_host(service, release).await?;
         let membership = self.membership()?;
@@ -122,6 +165,7 @@ impl Dispatcher {
             beside: push.policy.as_ref().map(|policy| policy.beside),
             services: push.services().map(ToString::to_string).collect(),
             exposed_ports: exposed.to_vec(),
+            dry_run: purpose == Purpose::DryRun,
         };
         let calls: Vec<_> = status
             .hosts
@@ -161,8 +205,17 @@ impl Dispatcher {
         let mut data = dropped_folders::warnings_for(link, service, status, release).await;
         data.extend(overlap.filter(|_| !is_deployed && !push.options.downtime));
         data.extend(standby.into_iter().chain(spread));
-        Ok((Warnings { data, job_changes, settings }, answers))
+        let staging_obstacles = staging_obstacles(service, &answers);
+        Ok((Warnings { data, settings, job_changes, staging_obstacles }, answers))
     }
+}
+
+fn staging_obstacles(service: &ServiceName, answers: &Answers) -> Vec<StagingObstacle> {
+    let obstacles = answers.iter().filter_map(|(host, answer)| {
+        let why = answer.staging_obstacle.clone()?;
+        Some(StagingObstacle { service: service.clone(), host: host.parse().ok()?, why })
+    });
+    obstacles.collect()
 }
 
 /// Says what becomes of a push to a service whose data may be on a lost host.
@@ -217,7 +270,7 @@ async fn check_host(
     request: v1::CheckDefinitionRequest,
 ) -> Option<(String, v1::CheckDefinitionResponse)> {
     let answer = if host.host == link.host().as_str() {
-        check_local(context, request).await.ok()?
+        check_local(context, link, request).await.ok()?
     } else {
         let mut client = link.client(host.address.parse().ok()?);
         timeout(TIMEOUT, client.check_definition(request)).await.ok()?.ok()?.into_inner()
@@ -253,9 +306,26 @@ fn merge_warnings(answers: &Answers) -> Vec<String> {
     hosts.into_iter().map(describe).collect()
 }
 
+/// The names of the secrets that a new release gets, including the staged ones.
+fn next_secret_names(link: &Link, name: &ServiceName) -> BTreeSet<String> {
+    let fleet = link.node().state().borrow().clone();
+    let Some(service) = fleet.services.get(name) else { return BTreeSet::new() };
+    let mut names: BTreeSet<String> =
+        service.secrets.entries(service.secrets.current()).into_keys().collect();
+    for (secret, entry) in service.secrets.staged() {
+        if entry.is_some() {
+            names.insert(secret.clone());
+        } else {
+            names.remove(secret);
+        }
+    }
+    names
+}
+
 /// Checks the release against this host's configuration.
 pub(crate) async fn check_local(
     context: &Context,
+    link: &Link,
     request: v1::CheckDefinitionRequest,
 ) -> Result<v1::CheckDefinitionResponse, Status> {
     let name = service_name(&request.service)?;
@@ -265,6 +335,8 @@ pub(crate) async fn check_local(
     let services =
         request.services.iter().map(|name| service_name(name)).collect::<Result<_, _>>()?;
     let store = context.store.clone();
+    let secrets = next_secret_names(link, &name);
+    let running = context.configuration.settings();
     let has_site = context.configuration.has_site(&name);
     let check = move || {
         let image_user = store.image_config(&release.id).map(|config| config.user);
@@ -277,6 +349,7 @@ pub(crate) async fn check_local(
             .or(ports.obstacle);
         let mut warnings = ports.warnings;
         warnings.extend(host::checks::jobs::program_warnings(&settings, &store, &name, &release));
+        warnings.extend(variables::override_warning(&settings, &store, &name, &release, &secrets));
         if let Some(service_settings) = settings.services.get(&name) {
             warnings.extend(definition::override_warning(service_settings, &name, &release));
             warnings.extend(definition::limits_warning(service_settings, &name, &release));
@@ -290,8 +363,14 @@ pub(crate) async fn check_local(
                 &release,
             ));
         }
+        let staging_obstacle = if request.dry_run {
+            host::checks::service::obstacle(&running, &store, &name, &release)
+        } else {
+            None
+        };
         v1::CheckDefinitionResponse {
             obstacle,
+            staging_obstacle,
             warnings,
             first_policy: first_policy::absence_cause(&settings, &name),
             exposed_ports: exposed.into_iter().map(u32::from).collect(),

@@ -4,6 +4,7 @@
 use api::{Call, Exit, refusal, v1};
 use model::{
     Policy, ServiceName,
+    advice::SetPolicy,
     fleet::{Rights, Service},
     policy::DEFAULTS,
 };
@@ -116,7 +117,8 @@ impl Dispatcher {
 
 fn refuse_first_push(service: &ServiceName, error: &FirstPolicyError) -> Status {
     let hint = format!(
-        "correct that file on the hosts, or set a policy first: `deployinator policy set FILE --service {service}`"
+        "correct that file on the hosts, or set a policy first: `{}`",
+        SetPolicy::File(service.as_str())
     );
     refusal::rejected(error.to_string(), Some(&hint))
 }

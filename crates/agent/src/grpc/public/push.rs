@@ -6,6 +6,7 @@ use tonic::Status;
 
 use super::{
     dispatch::{Dispatcher, Incoming},
+    host_checks::Purpose,
     resolve_release::check_joined,
     started::push_response,
 };
@@ -60,7 +61,7 @@ impl Dispatcher {
         self.check_pushed_policy(&push).await?;
         let release = self.resolve_release(&incoming, &push).await?;
         self.check_name(&incoming, &release).await?;
-        let warnings = self.check_on_hosts(&push, &release).await?;
+        let warnings = self.check_on_hosts(&push, &release, Purpose::Push).await?;
 
         let membership = self.membership()?;
         let mut unshared = Vec::new();

@@ -1,7 +1,7 @@
 //! Refuses mutations that some agents of the fleet are not ready for.
 
 use api::{Call, refusal, v1};
-use model::fleet::Mutation;
+use model::{advice::RemoveHost, fleet::Mutation};
 use tonic::Status;
 
 use super::dispatch::Dispatcher;
@@ -79,7 +79,10 @@ impl Dispatcher {
             if !without_tls.is_empty() {
                 let text =
                     format!("{} could be cut off: no contact over TLS", without_tls.join(", "));
-                let hint = "set transport.tls there and restart the agent, or run `deployinator hosts remove HOST --reason WHY` for a host that is gone";
+                let hint = &format!(
+                    "set transport.tls there and restart the agent, or run `{}` for a host that is gone",
+                    RemoveHost::ANY
+                );
                 return Err(refusal::rejected(text, Some(hint)));
             }
         }

@@ -26,7 +26,7 @@ pub(crate) fn behind(current: Revision, required: Revision, stale: Option<&Stale
 
 /// A proposal did not reach a leader in time.
 pub(crate) fn no_quorum(last_error: &str, stale: &Stale) -> Status {
-    if stale.host_ahead().is_some() || stale.is_election() {
+    if stale.host_ahead().is_some() || stale.is_election() || stale.renewal_hint().is_some() {
         return refusal::no_quorum(stale);
     }
     let text =
@@ -43,11 +43,13 @@ pub(crate) fn answer_lost(last_error: &str, stale: &Stale) -> Status {
     ))
 }
 
-fn missing_suffix(Stale { missing, .. }: &Stale) -> String {
-    if missing.is_empty() {
+fn missing_suffix(stale: &Stale) -> String {
+    if let Some(hint) = stale.renewal_hint() {
+        format!("; {}: {hint}", stale.reason)
+    } else if stale.missing.is_empty() {
         String::new()
     } else {
-        format!("; no answer from {}", missing.join(", "))
+        format!("; no answer from {}", stale.missing.join(", "))
     }
 }
 
@@ -75,7 +77,7 @@ pub(super) fn for_mutation(fleet: &Fleet, mutation: &Mutation, refused: &Refusal
         return refusal::refused(refused);
     };
     let Refusal::Quarantined { release, .. } = refused else {
-        return refusal::refused_for_service(service, refused);
+        return refusal::refused_in_fleet(fleet, service, refused);
     };
 
     let partners = match request {
@@ -86,6 +88,8 @@ pub(super) fn for_mutation(fleet: &Fleet, mutation: &Mutation, refused: &Refusal
     let has_quarantined = |name: &&ServiceName| {
         fleet.services.get(*name).is_some_and(|it| it.quarantine().contains_key(release))
     };
-    let holder = [service].into_iter().chain(partners).find(has_quarantined);
+    // A rollback also moves the services that were pushed with the named ones.
+    let holder =
+        [service].into_iter().chain(partners).chain(fleet.services.keys()).find(has_quarantined);
     refusal::refused_for_service(holder.unwrap_or(service), refused)
 }

@@ -56,7 +56,7 @@ impl Dispatcher {
             .route(&incoming, forward, async |membership, _| {
                 let fleet = membership.link.node().state().borrow().clone();
                 preview(&fleet, &service, &request)
-                    .map_err(|refused| refusal::refused_for_service(&service, &refused))
+                    .map_err(|refused| refusal::refused_in_fleet(&fleet, &service, &refused))
             })
             .await?;
         let is_direct = incoming.forwarded == Forwarded::Direct;
@@ -75,7 +75,8 @@ impl Dispatcher {
         let target = Release::try_from(target)?;
         let service = service_name(&plan.service)?;
         self.check_one_data_host(&service, &target).await?;
-        let (is_lost, warnings) = tokio::join!(
+        let (overlap, is_lost, warnings) = tokio::join!(
+            Box::pin(self.check_overlap(&service, &target)),
             self.is_lost(&service, &target),
             self.data_warnings_of(&service, &target, plan.action())
         );
@@ -87,7 +88,7 @@ impl Dispatcher {
             return Err(refusal::rejected(text, Some(&hint)));
         }
         plan.warnings.extend(warnings);
-        Ok(())
+        overlap
     }
 
     async fn data_warnings_of(

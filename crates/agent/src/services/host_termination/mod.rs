@@ -23,7 +23,7 @@ use model::{
     host::{Retirement, Sighting},
     termination::{self, Initiator, Notice, Remaining},
 };
-use ports::{Balancer, Fault, FaultKind, Lifecycle, Target, fault::Chain};
+use ports::{Balancer, Fault, FaultKind, Lifecycle, Target, TargetHealth, fault::Chain};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -155,7 +155,9 @@ impl NoticeWatcher {
                 self.terminating.send_replace(active.as_ref().map(|notice| notice.initiator));
                 let mut hook_state = HookState::Idle;
                 if let Some((_, since)) = &draining {
-                    let remaining = self.drain_all(since.elapsed() < FLEET_DRAIN_TIMEOUT).await;
+                    let remaining = self
+                        .drain_all(since.elapsed() < FLEET_DRAIN_TIMEOUT, self_deregistered)
+                        .await;
                     self_deregistered |= remaining.contains(&Remaining::Deregister);
                     let is_drained =
                         remaining.iter().all(|remaining| *remaining == Remaining::Nothing)
@@ -189,7 +191,7 @@ impl NoticeWatcher {
 
     /// Drains every service, and returns the remaining step of each. While `awaits_fleet` is set,
     /// the host waits for the fleet to drain it instead of deregistering itself.
-    async fn drain_all(&self, awaits_fleet: bool) -> Vec<Remaining> {
+    async fn drain_all(&self, awaits_fleet: bool, has_deregistered: bool) -> Vec<Remaining> {
         let assignment = self.assignments.borrow().clone();
         let drainables = self.drainables();
         let remaining = drainables.iter().map(|drainable| {
@@ -199,7 +201,8 @@ impl NoticeWatcher {
                 .is_some_and(|service_assignment| service_assignment.migrate.is_some());
             let runs_job =
                 assignment.jobs.values().flat_map(|jobs| &jobs.runs).any(|run| run.started);
-            let remaining = drainable.drain(awaits_fleet && service_assignment.is_some());
+            let remaining =
+                drainable.drain(awaits_fleet && service_assignment.is_some(), has_deregistered);
             async move {
                 match remaining.await {
                     Remaining::Nothing if migrates || runs_job => Remaining::Wait,
@@ -216,7 +219,7 @@ impl Drainable {
         self.sighting.borrow().as_ref().is_some_and(|sighting| sighting.phase == PhaseKind::Parked)
     }
 
-    async fn drain(&self, awaits_fleet: bool) -> Remaining {
+    async fn drain(&self, awaits_fleet: bool, has_deregistered: bool) -> Remaining {
         let Some(sighting) = self.sighting.borrow().clone() else { return Remaining::Wait };
         // In a blue-green update, the old release serves until the new one has joined the balancer,
         // which may never happen on a terminating host. So drain the old release as if no
@@ -233,11 +236,9 @@ impl Drainable {
         if leaving.remaining() != Remaining::AskBalancer {
             return leaving.remaining();
         }
-        let remaining = join_all(
-            self.targets
-                .iter()
-                .map(|(balancer, target)| self.drain_target(leaving, &**balancer, target)),
-        )
+        let remaining = join_all(self.targets.iter().map(|(balancer, target)| {
+            self.drain_target(leaving, &**balancer, target, has_deregistered)
+        }))
         .await;
         [Remaining::Deregister, Remaining::Wait]
             .into_iter()
@@ -250,19 +251,34 @@ impl Drainable {
         leaving: termination::TerminatingService<'_>,
         balancer: &dyn Balancer,
         target: &Target,
+        has_deregistered: bool,
     ) -> Remaining {
         let log_fault = |fault: &Fault| {
             warn!(service = %self.service, error = %Chain(fault), "cannot deregister from the balancer");
         };
-        let target_health = with_timeout(balancer.health(target)).await.inspect_err(log_fault);
-        let Ok(target_health) = target_health else { return Remaining::Wait };
+        let health = with_timeout(balancer.health(target)).await;
+        let is_unknown = health.is_err();
+        let target_health = match health {
+            Ok(target_health) => target_health,
+            Err(fault) if fault.kind == FaultKind::MissingGroup => TargetHealth::Absent,
+            // One group may be missing while another still has the target.
+            Err(fault) if fault.kind.is_permanent() && !has_deregistered => TargetHealth::InService,
+            Err(fault) => {
+                log_fault(&fault);
+                return Remaining::Wait;
+            }
+        };
         let remaining =
             termination::TerminatingService { target_health: Some(&target_health), ..leaving }
                 .remaining();
         if remaining == Remaining::Deregister {
             info!(service = %self.service, "deregistering from the balancer, because the fleet has not drained this host");
-            // A failure is retried at the next poll.
-            let _ = with_timeout(balancer.leave(target)).await.inspect_err(log_fault);
+            // A failure is retried at the next poll. Without a reading, that needs
+            // `has_deregistered` to stay unset.
+            let left = with_timeout(balancer.leave(target)).await.inspect_err(log_fault);
+            if is_unknown && left.is_err_and(|fault| fault.kind != FaultKind::MissingGroup) {
+                return Remaining::Wait;
+            }
         }
         remaining
     }

@@ -3,9 +3,11 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use clap::{CommandFactory as _, Parser as _};
+use model::advice::{RemoveHost, Rollback, SetPolicy};
 
 use super::hold_guide::holds;
 use crate::args::Arguments;
@@ -133,13 +135,18 @@ pub(super) fn parse_error(command: &str) -> Option<String> {
     let mut words = split_args(command);
     // The parser checks these values, so their placeholders need an example.
     let key = "04".repeat(if command.contains(" ban ") { 32 } else { 65 });
-    for (option, example) in
-        [("--role", "viewer"), ("--domain", "example.com"), ("--port", "8080"), ("--key", &key)]
-    {
+    for (option, example) in [
+        ("--role", "viewer"),
+        ("--domain", "example.com"),
+        ("--port", "8080"),
+        ("--hold", "60s"),
+        ("--key", &key),
+        ("--address", "10.0.0.1"),
+    ] {
         let value =
             words.iter().position(|word| word == option).and_then(|at| words.get_mut(at + 1));
         if let Some(value) =
-            value.filter(|it| ["r1", "ROLE", "DOMAIN", "KEY"].contains(&it.as_str()))
+            value.filter(|it| ["r1", "ROLE", "DOMAIN", "KEY", "IP"].contains(&it.as_str()))
         {
             example.clone_into(value);
         }
@@ -180,11 +187,54 @@ fn hold_remedies_are_valid_commands() {
 
 #[test]
 fn commands_in_messages_exist() {
+    let mut errors = Vec::new();
     for path in sources() {
         let source = fs::read_to_string(&path).expect("a source");
-        let commands = quoted(&expand_strings(&source));
-        assert_eq!(parse_errors(commands), Vec::<String>::new(), "{}", path.display());
+        for error in parse_errors(quoted(&expand_strings(&source))) {
+            errors.push(format!("{}: {error}", path.display()));
+        }
     }
+    assert_eq!(errors, Vec::<String>::new());
+}
+
+#[test]
+fn typed_commands_exist() {
+    let rollback = Rollback::of(["web", "worker"]).leaving("r1").to("r2").quarantine();
+    let to = Duration::from_secs(90);
+    let commands = [
+        rollback.to_string(),
+        rollback.named(Some("shop")).to_string(),
+        SetPolicy::StopFirst("web").to_string(),
+        SetPolicy::Deadline { service: "web", key: "healthy", to }.to_string(),
+        SetPolicy::File("web").to_string(),
+        RemoveHost::ANY.to_string(),
+    ];
+    assert_eq!(parse_errors(commands), Vec::<String>::new());
+}
+
+/// A spelled-out command can split an application, or mistake a live host for a dead one.
+#[test]
+fn harmful_commands_are_typed() {
+    let exempt = ["advice/commands.rs", "stored_text.rs", "tests.rs"];
+    // These complete the user's own command, and name no service.
+    let corrections = ["`deployinator rollback --to {target}`", "`deployinator policy set FILE`"];
+    let mut found = Vec::new();
+    for path in sources() {
+        if exempt.iter().any(|it| path.ends_with(it)) || path.iter().any(|it| it == "tests") {
+            continue;
+        }
+        let source = fs::read_to_string(&path).expect("a source");
+        let shipped = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for line in shipped.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            let verbs = ["rollback", "policy set", "hosts remove"];
+            if verbs.iter().any(|verb| line.contains(&format!("{PROGRAM}{verb}")))
+                && !corrections.iter().any(|it| line.contains(it))
+            {
+                found.push(format!("{}: {}", path.display(), line.trim()));
+            }
+        }
+    }
+    assert_eq!(found, Vec::<String>::new(), "use the types of model::advice");
 }
 
 /// A suggested command must include the program name, so that it can be pasted.
@@ -196,7 +246,9 @@ fn suggested_commands_are_complete() {
         let source = expand_strings(&fs::read_to_string(&path).expect("a source"));
         let code = source.lines().filter(|line| !line.trim_start().starts_with("//"));
         // A bare `people` refers to the configuration table, not to the command.
-        for snippet in code.flat_map(quoted).filter(|snippet| snippet != "people") {
+        // Nor is `data = "one-host"` one.
+        let is_setting = |snippet: &String| snippet == "people" || snippet.starts_with("data = ");
+        for snippet in code.flat_map(quoted).filter(|snippet| !is_setting(snippet)) {
             let first = snippet.split(' ').next().unwrap_or_default();
             assert!(!verbs.contains(&first), "{}: `{snippet}`", path.display());
         }

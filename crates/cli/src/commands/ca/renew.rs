@@ -82,7 +82,7 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
     }
     if let Some(expiry) = authority
         .expiry()
-        .filter(|it| it.0 < std::time::SystemTime::now() + Duration::from_secs(86_400) * args.days)
+        .filter(|ca| ca.at < std::time::SystemTime::now() + Duration::from_secs(86_400) * args.days)
     {
         done = done.line(format!(
             "the CA expires earlier, on {}, and so do its certificates. Before then, run `deployinator ca replace`",

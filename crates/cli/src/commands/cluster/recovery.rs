@@ -53,6 +53,7 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
                     )
                 },
             )?;
+            crate::commands::shared::privacy::warn_unless_private(&path, &path);
             context.printer.backup(&BackupResult { metadata, path });
         }
         None => {

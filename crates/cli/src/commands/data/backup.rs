@@ -27,6 +27,7 @@ use self::{
     draft::Draft,
     parts::{Part, Source},
 };
+use super::STOP_LENGTH;
 use crate::{
     args::Backup,
     commands::{
@@ -118,7 +119,7 @@ async fn check_and_announce(
         return Ok(());
     }
     let effect = format!(
-        "this stops each in turn, while its data is saved: {}. --live does not, but can copy a database in a damaged state",
+        "this stops each in turn, {STOP_LENGTH}: {}. --live stops nothing, but can copy a database in a damaged state",
         stopped.join("; ")
     );
     super::announce(context, context.options.yes, &effect)
@@ -137,6 +138,7 @@ async fn write(
     // A colleague may have added a service meanwhile.
     let Settings { mut index, record, hosts } =
         Settings::read(session, settings.index.taken_at).await?;
+    let needed_paths = join(backup::needed_paths(&record));
     let mut files = vec![(backup::STATE_FILE, snapshot.file), (backup::RECORD_FILE, record.into())];
     if args.secrets {
         files.push((
@@ -158,6 +160,11 @@ async fn write(
     if !args.secrets && !names.is_empty() {
         done = done.line(format!(
             "it lacks the secrets of {names}: keep your own copies, or add --secrets"
+        ));
+    }
+    if !needed_paths.is_empty() {
+        done = done.line(format!(
+            "it lacks these files on the hosts, so keep your own copies: {needed_paths}"
         ));
     }
     for (name, service) in snapshot.state.listed_services() {
@@ -193,24 +200,25 @@ async fn save_parts(
 
         for part in due {
             context.printer.progress(&format!("saving {part}"));
-            if let Err(failure) = draft.save(context, part, is_live).await {
-                if Snapshot::take(context)
-                    .await
-                    .is_ok_and(|now| now.last_rollouts() != snapshot.last_rollouts())
-                {
-                    break;
+            let stops = match draft.save(context, part, is_live).await {
+                Ok(stops) => stops,
+                Err(failure) => {
+                    let now = Snapshot::take(context).await;
+                    if now.is_ok_and(|now| now.last_rollouts() != snapshot.last_rollouts()) {
+                        break;
+                    }
+                    return Err(Failure {
+                        exit: Exit::Failed,
+                        text: format!("{part} is missing: {}", failure.text),
+                        ..failure
+                    });
                 }
-                return Err(Failure {
-                    exit: Exit::Failed,
-                    text: format!("{part} is missing: {}", failure.text),
-                    ..failure
-                });
-            }
+            };
             // A service that does not start again must not cost the backup.
             if let Source::Data(location) = &part.source
                 && !is_live
             {
-                match location.wait_for_start(context, TIMEOUT).await {
+                match location.wait_after_save(context, TIMEOUT, &stops).await {
                     Err(failure) if failure.exit == Exit::Interrupted => return Err(failure),
                     result => not_started.extend(result.err()),
                 }

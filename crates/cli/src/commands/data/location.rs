@@ -1,15 +1,16 @@
 //! Finds the host of a `data` command, and waits until the services run there again.
 
-use std::time::Duration;
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use api::{
     Client, Operation,
     v1::{self, HostPhase, ServiceStatus, StatusResponse},
 };
-use model::{HostId, ServiceName, fleet::Operator};
+use model::{HostId, ServiceName, advice::RemoveHost, fleet::Operator};
 use provision::{join, local::LocalState};
 use tokio::time::{Instant, sleep};
 
+use super::outage;
 use crate::{
     args::DataArgs,
     commands::{
@@ -117,9 +118,7 @@ impl Location {
         let Some(owner) = owner.filter(|_| self.stands_by) else { return Ok(()) };
         let text =
             format!("{} stands by, because {owner} has the data of {}", self.host, service.service);
-        let next = format!(
-            "omit --host. If {owner} is permanently gone, first run `deployinator hosts remove {owner} --reason WHY`"
-        );
+        let next = format!("omit --host. If {owner} {}", RemoveHost(owner).when_gone());
         Err(Failure::rejected(text, &next))
     }
 
@@ -215,14 +214,67 @@ impl Location {
         done: &Done,
     ) -> Result<u8, Failure> {
         context.printer.done(done);
-        self.wait_for_start(context, args.timeout).await.map(|()| 0)
+        let host = &self.host;
+        let services = self.services_to_await(context).await;
+        if !services.is_empty() {
+            let began = Instant::now();
+            let pending = |status: &_| starting(status, host, &services, began);
+            wait::until(context, host.as_str(), Some(args.timeout), pending).await?;
+            context.printer.reached(Some(host), &services, "in service");
+        }
+        Ok(0)
     }
 
-    pub(super) async fn wait_for_start(
+    /// Waits until the services serve on this host again, unless a move has taken them away. Their
+    /// start on the new host is that command's result.
+    pub(super) async fn wait_after_save(
         &self,
         context: &mut Context,
         timeout: Duration,
+        stops: &[v1::DataStop],
     ) -> Result<(), Failure> {
+        let host = &self.host;
+        let mut services = self.services_to_await(context).await;
+        if services.is_empty() {
+            return Ok(());
+        }
+
+        let began = Instant::now();
+        let moved = RefCell::new(BTreeMap::new());
+        let pending = |status: &StatusResponse| {
+            let mut staying = Vec::new();
+            for name in &services {
+                if let Some(owner) = status.service(name.as_str()).and_then(|it| moved_to(it, host))
+                {
+                    moved.borrow_mut().insert(name.clone(), owner.clone());
+                } else {
+                    staying.push(name.clone());
+                }
+            }
+            starting(status, host, &staying, began)
+        };
+        wait::until(context, host.as_str(), Some(timeout), pending).await?;
+
+        for (name, owner) in moved.into_inner() {
+            context.printer.notice(&format!("{name} has moved to {owner} meanwhile"));
+            services.retain(|other| *other != name);
+        }
+        if !services.is_empty() {
+            context.printer.reached(Some(host), &services, "in service");
+        }
+
+        // An earlier drain was not this command's doing.
+        let is_own = |stop: &&v1::DataStop| {
+            services.iter().any(|name| name.as_str() == stop.service)
+                && !self.drained.contains(&stop.service)
+        };
+        let stops: Vec<_> = stops.iter().filter(is_own).cloned().collect();
+        outage::warn_of_short_holds(&context.client, self, &stops).await;
+        Ok(())
+    }
+
+    /// The services that should start now. Warns of each other one.
+    async fn services_to_await(&self, context: &Context) -> Vec<ServiceName> {
         let host = &self.host;
         let status = context.client.status(None).await.unwrap_or_default();
         let mut services = Vec::new();
@@ -251,15 +303,14 @@ impl Location {
                 services.push(name);
             }
         }
-
-        if !services.is_empty() {
-            let began = Instant::now();
-            let pending = |status: &_| starting(status, host, &services, began);
-            wait::until(context, host.as_str(), Some(timeout), pending).await?;
-            context.printer.reached(Some(host), &services, "in service");
-        }
-        Ok(())
+        services
     }
+}
+
+/// The host that has the data instead. A reinstalled host also stands by, but is still the data host.
+fn moved_to<'a>(service: &'a ServiceStatus, from: &HostId) -> Option<&'a String> {
+    let has_left = service.host(from.as_str()).is_none_or(|host| host.stands_by);
+    service.data_host.as_ref().filter(|owner| has_left && *owner != from.as_str())
 }
 
 /// Fails as soon as a start has failed.

@@ -2,11 +2,11 @@
 //!
 //! The host is drained until all data is back, so that no service or job sees empty folders.
 
-use std::{fs::File, path::Path, slice, time::Duration};
+use std::{fs::File, slice, time::Duration};
 
 use api::{
     Exit, Operation,
-    v1::{HostRequest, ServiceStatus, StatusResponse},
+    v1::{self, HostRequest, ServiceStatus, StatusResponse},
 };
 use model::{
     HostId, ServiceName,
@@ -18,6 +18,7 @@ use provision::{
     collect_all, join,
     local::{Restore, failed},
 };
+use tokio::time::Instant;
 
 use super::{
     archive::Archive,
@@ -38,8 +39,8 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// An agent looks for the secrets, and for a lost release, at least this often.
 const RETRY_TIME: Duration = Duration::from_secs(45);
 
-pub(crate) fn open(path: &Path) -> Result<Folder, Failure> {
-    Folder::open(path, transfer::meter("checked", 0))
+pub(crate) fn open(options: &mut provision::recover::Options) -> Result<(), Failure> {
+    options.open_folder(transfer::meter("checked", 0))
 }
 
 struct Recovery<'a> {
@@ -110,9 +111,10 @@ pub(crate) async fn run(
             None => format!("{name} runs"),
         });
     }
-    lines.extend(backup.skipped_archives());
-    session.local.record.restore = None;
-    session.local.save()?;
+    lines.push(format!(
+        "on the backup machine, and any other with the fleet's folder, now run `deployinator recover {}`",
+        recovery.session.local.record.hosts[0].ssh
+    ));
     Ok(lines)
 }
 
@@ -131,7 +133,8 @@ impl Recovery<'_> {
 
     async fn drain(&mut self, name: &ServiceName) -> Result<(), Failure> {
         let host = self.status(name).await?.host(self.host.as_str()).cloned().unwrap_or_default();
-        if host.current.is_none() && host.change.is_none() {
+        if host.current.is_none() && host.change.is_none() && clash(host.parked.as_ref()).is_none()
+        {
             hosts::drain(self.context, slice::from_ref(name), &self.by, &self.host).await?;
         }
         Ok(())
@@ -276,7 +279,7 @@ impl Recovery<'_> {
     }
 
     async fn wait_for_release(&mut self, name: &ServiceName) -> Result<(), Failure> {
-        let began = std::time::Instant::now();
+        let began = Instant::now();
         let pending = |status: &StatusResponse| {
             let service = status.service(name.as_str()).cloned().unwrap_or_default();
             let host = service.host(self.host.as_str()).cloned().unwrap_or_default();
@@ -284,16 +287,7 @@ impl Recovery<'_> {
             if service.completed.iter().chain(&pushed).any(|it| host.staged.contains(&it.id)) {
                 return Ok(Vec::new());
             }
-            if let Some(why) = host
-                .stage_trouble
-                .filter(|_| host.staging.is_none() && began.elapsed() > RETRY_TIME)
-            {
-                let text = format!("{} cannot run the release of {name}: {why}", host.host);
-                return Err(Failure::failed(
-                    text,
-                    "install what it needs there; if its files are lost, push a release, without --wait",
-                ));
-            }
+            check_staging(status, &self.host, name, began)?;
             Ok(vec![Pending {
                 host: host.host,
                 service: name.to_string(),
@@ -305,7 +299,18 @@ impl Recovery<'_> {
 
     /// A service may need a later one, so those that fail are tried again while others succeed.
     async fn start_all(&mut self, services: &[ServiceName]) -> Result<(), Failure> {
-        let mut due = services.to_vec();
+        // A service that is about to fail must not keep the others waiting.
+        let mut due = Vec::new();
+        let mut troubled = Vec::new();
+        for name in services {
+            let service = self.status(name).await?;
+            if service.host(self.host.as_str()).is_some_and(|host| host.stage_trouble.is_some()) {
+                troubled.push(name.clone());
+            } else {
+                due.push(name.clone());
+            }
+        }
+        due.append(&mut troubled);
         loop {
             let mut failures = Vec::new();
             let mut may_retry = false;
@@ -331,11 +336,31 @@ impl Recovery<'_> {
     }
 
     async fn start(&mut self, name: &ServiceName) -> Result<(), Failure> {
+        let stays_stopped = |cause: &str, command: String| {
+            let next = format!(
+                "the old port now leads to another service. Give the new one to all clients, also those in other applications, which already run. Check that the program takes its port from PORT. Then start {name}: `{command}`"
+            );
+            Err(Failure::failed(format!("{name} stays stopped: {cause}"), &next))
+        };
+        let service = self.status(name).await?;
+        if let Some(cause) =
+            service.host(self.host.as_str()).and_then(|it| clash(it.parked.as_ref()))
+        {
+            return stays_stopped(
+                cause,
+                format!("deployinator hosts admit {} --service {name}", self.host),
+            );
+        }
+
         let by = Some(Operator::new(self.by.name.as_str(), "recover").into());
         let request = HostRequest { service: name.to_string(), by, host: self.host.to_string() };
         self.context.client.operate(Operation::AdmitHost(request)).await?;
         let service = self.status(name).await?;
-        if service.stopped.is_some() || (service.completed.is_none() && service.active.is_none()) {
+        let has_release = service.completed.is_some() || service.active.is_some();
+        if let Some(cause) = clash(service.stopped.as_ref()).filter(|_| has_release) {
+            return stays_stopped(cause, format!("deployinator start {name}"));
+        }
+        if service.stopped.is_some() || !has_release {
             return Ok(());
         }
 
@@ -364,11 +389,37 @@ impl Recovery<'_> {
         }
 
         self.wait_for_release(name).await?;
-        let began = tokio::time::Instant::now();
-        let pending =
-            |status: &_| location::starting(status, &self.host, slice::from_ref(name), began);
+        let began = Instant::now();
+        let pending = |status: &_| {
+            // A host can have the release, and still lack a file that its start needs.
+            check_staging(status, &self.host, name, began)?;
+            location::starting(status, &self.host, slice::from_ref(name), began)
+        };
         wait::until(self.context, name.as_str(), Some(self.timeout), pending).await
     }
+}
+
+/// Fails if the host still cannot prepare the release after it has had time for another attempt.
+fn check_staging(
+    status: &StatusResponse,
+    host: &HostId,
+    name: &ServiceName,
+    began: Instant,
+) -> Result<(), Failure> {
+    let found = status.service(name.as_str()).and_then(|service| service.host(host.as_str()));
+    let idle = found.filter(|found| found.staging.is_none() && found.change.is_none());
+    match idle.and_then(|found| found.stage_trouble.as_ref()) {
+        Some(why) if began.elapsed() > RETRY_TIME => Err(Failure::failed(
+            format!("{host} cannot run the release of {name}: {why}"),
+            "install what it needs there; if its files are lost, push a release, without --wait",
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The cause of a stop or drain, if a clash of ports has led to it.
+fn clash(by: Option<&v1::Operator>) -> Option<&str> {
+    by?.reason.strip_prefix(Restore::CLASH_PREFIX)
 }
 
 fn is_restore(event: &EventKind) -> bool {

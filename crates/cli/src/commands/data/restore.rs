@@ -56,6 +56,15 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
             service.service
         ));
     }
+    if let Some(origin) = label.and_then(|label| label.fleet.as_ref())
+        && !target.listing.fleet.is_empty()
+        && *origin != target.listing.fleet
+    {
+        warn(&model::output::sanitize(&format!(
+            "this archive is from the fleet {origin}, but this restores it in the fleet {}",
+            target.listing.fleet
+        )));
+    }
     let effect = match target.stands_by {
         true => format!("this starts {subject} with {content}"),
         false => {

@@ -1,7 +1,7 @@
 //! `data save`: writes an archive to a new file, or to standard output.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, IsTerminal as _},
     os::fd::AsFd as _,
     path::Path,
@@ -12,13 +12,16 @@ use tempfile::TempPath;
 use tokio::io::AsyncWriteExt as _;
 
 use super::{
-    announce,
+    STOP_LENGTH, announce,
     location::Location,
     transfer::{self, Transfer},
 };
 use crate::{
     args::SaveData,
-    commands::{Context, shared::scratch},
+    commands::{
+        Context,
+        shared::{privacy, scratch},
+    },
     failure::Failure,
     render::warn,
 };
@@ -42,11 +45,7 @@ pub(super) async fn run(context: &mut Context, args: &SaveData) -> Result<u8, Fa
     let stops = !args.live && !source.stands_by;
     if stops {
         source.check_stoppable()?;
-        announce(
-            context,
-            args.common.yes,
-            &format!("this stops {subject} until the data is saved, or you interrupt the command"),
-        )?;
+        announce(context, args.common.yes, &format!("this stops {subject} {STOP_LENGTH}"))?;
     } else if source.stands_by {
         warn(&format!("{} stands by, so its data may be outdated", source.host));
     }
@@ -58,10 +57,14 @@ pub(super) async fn run(context: &mut Context, args: &SaveData) -> Result<u8, Fa
                 create_beside(&args.to).map(|(file, path)| (file, Some(path))).map_err(unusable)?
             }
         };
+        if let Some(partial) = &partial {
+            privacy::warn_unless_private(partial, &args.to);
+        }
         let failed = |error| Failure { exit: Exit::Failed, ..unusable(error) };
         let mut file = tokio::fs::File::from_std(file);
         let mut count = transfer::meter("saved", source.size().await);
-        let options = SaveDataRequest { live: args.live, ..SaveDataRequest::default() };
+        let options =
+            SaveDataRequest { live: args.live, copy_first: stops, ..SaveDataRequest::default() };
         let mut save = Transfer::save(context, &source, options).await?;
         while let Some(chunk) = save.next_chunk().await? {
             file.write_all(&chunk).await.map_err(failed)?;
@@ -71,16 +74,18 @@ pub(super) async fn run(context: &mut Context, args: &SaveData) -> Result<u8, Fa
         file.flush().await.map_err(failed)?;
         if let Some(partial) = partial {
             file.sync_all().await.map_err(failed)?;
-            partial.persist_noclobber(&args.to).map_err(|it| failed(it.error))?;
+            persist_new(partial, &args.to).map_err(failed)?;
             atomicfile::sync_parent(&Path::new(".").join(&args.to)).map_err(failed)?;
         }
 
         let done = source.done("data save", format!("saved the data of {subject} to {name}"));
+        context.printer.done(&done);
         if stops {
-            source.finish(context, &args.common, &done).await
-        } else {
-            context.finish(&done)
+            let drains = std::mem::take(&mut save.result.stopped);
+            drop(save);
+            source.wait_after_save(context, args.common.timeout, &drains).await?;
         }
+        Ok(0)
     })
     .await
 }
@@ -99,4 +104,44 @@ fn take_stdout() -> io::Result<File> {
 fn create_beside(path: &Path) -> io::Result<(File, TempPath)> {
     let folder = path.parent().unwrap_or(Path::new("."));
     Ok(tempfile::Builder::new().prefix(".deployinator-partial-").tempfile_in(folder)?.into_parts())
+}
+
+/// Gives the file its final name, unless that is taken.
+fn persist_new(partial: TempPath, path: &Path) -> io::Result<()> {
+    // This needs hard links or an exclusive rename, and a drive with exFAT may have neither.
+    partial.persist_noclobber(path).or_else(|refused| reserve_and_rename(refused.path, path))
+}
+
+fn reserve_and_rename(partial: TempPath, path: &Path) -> io::Result<()> {
+    File::create_new(path)?;
+    partial.persist(path).map_err(|refused| {
+        let _ = fs::remove_file(path);
+        refused.error
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn both_ways_to_name_an_archive_overwrite_nothing() {
+        for persist in [persist_new, reserve_and_rename] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("web.tar");
+            let save = |content: &str| {
+                let (_, partial) = create_beside(&path).unwrap();
+                fs::write(&partial, content).unwrap();
+                persist(partial, &path)
+            };
+
+            save("first").unwrap();
+            assert_eq!(save("second").unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+            assert_eq!(fs::read_to_string(&path).unwrap(), "first");
+            assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+            assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+        }
+    }
 }

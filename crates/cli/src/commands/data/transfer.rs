@@ -21,6 +21,8 @@ pub(super) struct Transfer<'a> {
     stream: DataStream,
     location: &'a Location,
     printer: Printer,
+    /// The request has `copy_first`, and the agent has not answered that yet.
+    awaits_copy: bool,
     /// The result, once [`Self::next_chunk`] has returned `None`.
     pub(super) result: v1::DataDone,
 }
@@ -32,8 +34,9 @@ impl<'a> Transfer<'a> {
         options: v1::SaveDataRequest,
     ) -> Result<Self, Failure> {
         let request = v1::SaveDataRequest { target: Some(location.target.clone()), ..options };
+        let awaits_copy = request.copy_first;
         let stream = location.client.save_data(request).await.map_err(run_hosts::failure)?;
-        Ok(Self::new(context, location, stream))
+        Ok(Self { awaits_copy, ..Self::new(context, location, stream) })
     }
 
     /// Runs a restore to its end. Returns a line for each old folder that the host keeps.
@@ -53,7 +56,7 @@ impl<'a> Transfer<'a> {
 
     fn new(context: &Context, location: &'a Location, stream: DataStream) -> Self {
         let printer = context.printer.another();
-        Self { stream, location, printer, result: v1::DataDone::default() }
+        Self { stream, location, printer, awaits_copy: false, result: v1::DataDone::default() }
     }
 
     /// The next bytes of the archive, or `None` once the transfer has succeeded.
@@ -61,7 +64,22 @@ impl<'a> Transfer<'a> {
         let v1::DataTarget { service, host } = &self.location.target;
         while let Some(item) = self.stream.next().await? {
             match item {
-                Item::Chunk(chunk) => return Ok(Some(chunk)),
+                Item::Chunk(chunk) => {
+                    if std::mem::take(&mut self.awaits_copy) {
+                        self.warn_of_long_stop(&format!("the agent of {host} is older than 0.8.0"));
+                    }
+                    return Ok(Some(chunk));
+                }
+                Item::Copy(v1::DataCopy { obstacle }) => {
+                    self.awaits_copy = false;
+                    if obstacle.is_empty() {
+                        self.printer.pending(host, service, "the stop has ended; sending the copy");
+                    } else {
+                        self.warn_of_long_stop(&format!(
+                            "{host} cannot copy the data to its own disk: {obstacle}"
+                        ));
+                    }
+                }
                 Item::Step(step) => {
                     ProgressMeter::clear();
                     self.printer.pending(host, service, &step);
@@ -86,6 +104,11 @@ impl<'a> Transfer<'a> {
         }
         let text = format!("{host} has ended the transfer without a result");
         Err(Failure::unavailable(text, "run the same command again"))
+    }
+
+    fn warn_of_long_stop(&self, cause: &str) {
+        let services = self.location.services();
+        warn(&format!("the stop of {services} lasts for the whole download, because {cause}"));
     }
 }
 

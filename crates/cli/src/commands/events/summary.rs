@@ -88,8 +88,12 @@ impl Summary {
         }
 
         let client = context.client.without_retries();
-        let now = client.status(Some(&name)).await.map_or(0, |it| it.revision);
-        self.read_until.insert(service.to_owned(), now.max(revision));
+        let status = client.status(Some(&name)).await.unwrap_or_default();
+        self.read_until.insert(service.to_owned(), status.revision.max(revision));
+        for service in &status.services {
+            context.printer.names.add_migrations(service);
+            context.printer.names.add_service(service);
+        }
         // An outdated rollout would seem unfinished, and hide the end of its partners.
         self.rollouts.retain(|(_, name), _| name != service);
         let history = client.history(&name, 0).await.unwrap_or_default();

@@ -133,6 +133,9 @@ async fn plan(
     let status = session.client.status(None).await.ok();
     let change = Change::prepare(session, &args.ssh, (hosts, Scope::Hosts), |record, names| {
         let before = record.clone();
+        // With `--remove`, the user's file need not exist.
+        let source = input::text(&args.file).ok();
+        record.remove_copies(names, name, (source.as_deref(), text)).iter().for_each(|it| warn(it));
         record.set_file(names, name, text);
         let checked = hosts.iter().map(|host| {
             check_services(

@@ -9,7 +9,7 @@ use api::{
     Exit, Operation,
     v1::{ClusterShowResponse, RemoveHostRequest, ServiceRequest},
 };
-use model::{HostId, ServiceName};
+use model::{HostId, ServiceName, advice::RemoveHost};
 use provision::{Request, Session, cluster, files::DEFAULT_STATE_DIR, incomplete, join, unchanged};
 use tls::Kind;
 
@@ -149,7 +149,8 @@ async fn leave_cluster(
     if !is_drained {
         if !host.facts.is_running {
             let next = format!(
-                "start it; or accept that requests may fail, and first run `deployinator hosts remove {name} --reason uninstall`"
+                "start it; or accept that requests may fail, and first run `{}`",
+                RemoveHost(name.as_str())
             );
             return Err(host.refusal("its agent is stopped, so it cannot drain", &next));
         }

@@ -5,8 +5,6 @@ use std::io::{self, Write as _};
 use super::{frameworks::Framework, project::Project};
 use crate::commands::shared::confirm;
 
-pub(super) const UNSHARED_NOTE: &str = "a persistent folder is not shared between hosts: with several, keep uploads in object storage, and data on a database server";
-
 pub(super) const CHOICES: [(&str, &str); 3] = [
     ("exclusive", "one process at a time; safe for any application"),
     ("one-host", "several processes on one host, as with SQLite or uploads"),

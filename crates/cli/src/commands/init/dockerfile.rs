@@ -3,8 +3,17 @@
 use std::{collections::BTreeMap, path::Path};
 
 use config::FIRST_UNPRIVILEGED_PORT;
+use model::output::sanitize;
 
-use super::{files::read, healthcheck::HealthCheck};
+use super::{
+    files::{read, read_code},
+    healthcheck::HealthCheck,
+};
+
+/// Where projects keep the script of their entry point.
+const SCRIPT_FOLDERS: [&str; 4] = ["", "bin/", "docker/", "scripts/"];
+/// The last word of an entry point that runs its arguments, as in `bundle exec`.
+const WRAPPERS: [&str; 6] = ["tini", "dumb-init", "env", "exec", "run", "docker-entrypoint.sh"];
 
 /// The last stage of a Dockerfile.
 #[derive(Debug, Clone, Default)]
@@ -12,6 +21,8 @@ pub(super) struct Dockerfile {
     pub(super) name: &'static str,
     pub(super) ports: Vec<u16>,
     pub(super) volumes: Vec<String>,
+    /// The last `WORKDIR`, if it is a literal, absolute path.
+    pub(super) working_directory: Option<String>,
     pub(super) health_check: Option<HealthCheck>,
     /// The words of `ENTRYPOINT`, unless it has the shell form.
     pub(super) entry_point: Vec<String>,
@@ -44,6 +55,23 @@ impl Dockerfile {
     /// The first exposed port, if all are privileged.
     pub(super) fn low_port(&self) -> Option<u16> {
         self.ports.first().copied().filter(|_| self.port().is_none())
+    }
+
+    /// The entry point, unless it is known to run its arguments as a command.
+    pub(super) fn doubtful_entry_point(&self, root: &Path) -> Option<String> {
+        let runs_arguments = |word: &String| {
+            let name = word.rsplit('/').next().unwrap_or(word);
+            let mut places = SCRIPT_FOLDERS.iter().map(|folder| format!("{folder}{name}"));
+            let script = places.find_map(|path| read_code(root, &path));
+            match script {
+                Some(script) => {
+                    ["$@", "$*", "${@", "ARGV", "argv"].iter().any(|it| script.contains(it))
+                }
+                None => WRAPPERS.contains(&name),
+            }
+        };
+        let last = self.entry_point.iter().rfind(|word| !word.starts_with('-'))?;
+        (!runs_arguments(last)).then(|| sanitize(&self.entry_point.join(" ")).into_owned())
     }
 
     fn parse(name: &'static str, text: &str) -> Self {
@@ -81,6 +109,11 @@ impl Dockerfile {
                     current
                         .volumes
                         .extend(paths.filter(|path| path.starts_with('/')).map(str::to_owned));
+                }
+                ("WORKDIR", [folder]) => {
+                    let folder = expand(&variables, folder);
+                    let is_known = folder.starts_with('/') && !folder.contains('$');
+                    current.working_directory = is_known.then(|| folder.to_owned());
                 }
                 ("HEALTHCHECK", _) => current.health_check = HealthCheck::parse(line),
                 ("CMD" | "ENTRYPOINT", _) => {

@@ -3,19 +3,23 @@
 use std::path::Path;
 
 use super::{
-    command::{argv, from_shell},
+    command::{Argv, argv, from_shell},
     files::{has_any, mentions, read, read_code},
     mix::Mix,
+    probe::Probe,
     project::{Artifact, Project, Service, WEB},
 };
 
 const WORKER: &str = "worker";
+const NEXT_CACHE: &str = ".next/cache";
 
 /// Appended to a generated `PATH`, because a release's `PATH` replaces the host's. The last folder
 /// is for NixOS.
 const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin:/run/current-system/sw/bin";
 
 const SQLITE_NOTE: &str = "a release is read-only: if production uses SQLite, keep its file in a persistent folder, on a single host";
+
+const HUEY_NOTE: &str = "give the HUEY setting a fixed \"name\", or the worker gets no tasks: the default is the database's path, which differs for each service and release";
 
 const ASSETS_NOTE: &str = "pages can miss their scripts during a rollout: follow the guide \"Serve static assets during a rollout\"";
 
@@ -40,7 +44,15 @@ pub(super) fn detect(root: &Path, is_image: bool) -> Option<Project> {
         .or_else(|| laravel(root))
         .or_else(|| elixir(root))
         .or_else(|| node(root, is_image))
-        .or_else(|| root.join("requirements.txt").exists().then(|| python(root, "")))
+        .or_else(|| has_python_packages(root).then(|| python(root)))
+}
+
+/// A project in another language may have a `pyproject.toml` only for the settings of its tools.
+fn has_python_packages(root: &Path) -> bool {
+    root.join("requirements.txt").exists()
+        || ["[project]", "[tool.poetry]"]
+            .iter()
+            .any(|table| mentions(root, "pyproject.toml", table))
 }
 
 fn rails(root: &Path) -> Option<Project> {
@@ -77,7 +89,7 @@ fn rails(root: &Path) -> Option<Project> {
         migrate: has_database.then(|| argv("bin/rails db:migrate")),
         environment: vec![("RAILS_ENV", "production".into()), ("RAILS_LOG_TO_STDOUT", "1".into())],
         services: [Service::new(WEB, argv("bundle exec puma"))].into_iter().chain(worker).collect(),
-        health_path: mentions(root, "config/routes.rb", "rails/health").then_some("/up"),
+        probe: Probe::of_framework(mentions(root, "config/routes.rb", "rails/health")),
         assets: has_assets.then_some("public/assets"),
         writable: vec!["log", "tmp", "tmp/pids"],
         persistent: has_storage.then(|| "storage".into()).into_iter().collect(),
@@ -99,13 +111,14 @@ fn django(root: &Path) -> Option<Project> {
         kind: "Django".into(),
         framework: Some(Framework::Django),
         declared_name: package.map(str::to_owned),
+        probe: Probe::HomePage,
         migrate: Some(argv("python3 manage.py migrate --noinput")),
         services: vec![Service::new(
             WEB,
             // By default gunicorn handles one request at a time.
             [argv("python3 -m gunicorn --threads=4"), vec![application]].concat(),
         )],
-        ..python(root, "gunicorn ")
+        ..python(root)
     };
     if let Some(module) = module {
         let module = production_settings(root, module).unwrap_or_else(|| module.to_owned());
@@ -115,8 +128,11 @@ fn django(root: &Path) -> Option<Project> {
                 .push("the release must contain the output of `manage.py collectstatic`".into());
             project.notes.push(ASSETS_NOTE.into());
         }
-        if mentions(root, &module_file(&module), "backends.sqlite3") {
-            project.notes.push(SQLITE_NOTE.into());
+        project.may_use_sqlite = mentions(root, &module_file(&module), "backends.sqlite3");
+        let has_name =
+            ["\"name\"", "'name'"].iter().any(|key| mentions(root, &module_file(&module), key));
+        if project.may_use_sqlite && mentions(root, "Procfile", "run_huey") && !has_name {
+            project.notes.push(HUEY_NOTE.into());
         }
         project.environment.insert(0, ("DJANGO_SETTINGS_MODULE", module));
     }
@@ -140,33 +156,19 @@ fn module_file(module: &str) -> String {
     format!("{}.py", module.replace('.', "/"))
 }
 
-/// `extra_packages` is empty, or ends with a space.
-fn python(root: &Path, extra_packages: &str) -> Project {
-    let is_package =
-        !root.join("requirements.txt").exists() && root.join("pyproject.toml").exists();
-    let packages = if is_package { "." } else { "-r requirements.txt" };
-    let mut environment = vec![("PYTHONPATH", "vendor".into()), ("PYTHONUNBUFFERED", "1".into())];
-    if root.join("Procfile").exists() {
+fn python(root: &Path) -> Project {
+    let has_procfile = root.join("Procfile").exists();
+    // Buildpacks put the project on the path, and scripts such as `django-admin` rely on that.
+    let path = if has_procfile { ".:vendor" } else { "vendor" };
+    let mut environment = vec![("PYTHONPATH", path.into()), ("PYTHONUNBUFFERED", "1".into())];
+    if has_procfile {
         environment.push(("PATH", format!("vendor/bin:{SYSTEM_PATH}")));
     }
     Project {
         kind: "Python".into(),
         framework: Some(Framework::Python),
-        build_note: Some(format!(
-            "install your packages into the release, with the same Python as on the hosts: `pip install --target vendor {extra_packages}{packages}`"
-        )),
         environment,
         ..Project::default()
-    }
-}
-
-/// Rewrites a command to use the host's `python3`. Debian has no `python`, and the scripts in
-/// `vendor/bin` name the interpreter of the machine that installed them.
-pub(super) fn with_host_python(command: &str) -> String {
-    match command.split_once(' ').unwrap_or((command, "")) {
-        ("python", arguments) => format!("python3 {arguments}"),
-        ("gunicorn" | "uvicorn" | "celery" | "flask", _) => format!("python3 -m {command}"),
-        _ => command.to_owned(),
     }
 }
 
@@ -204,7 +206,7 @@ fn laravel(root: &Path) -> Option<Project> {
             ("LOG_CHANNEL", "stderr".into()),
         ],
         services: [Service::new(WEB, from_shell(command))].into_iter().chain(worker).collect(),
-        health_path: mentions(root, "bootstrap/app.php", "health: '/up'").then_some("/up"),
+        probe: Probe::of_framework(mentions(root, "bootstrap/app.php", "health: '/up'")),
         assets: uses_vite(root).then_some("public/build"),
         writable: vec!["storage", "bootstrap/cache"],
         persistent: vec!["storage/app".into()],
@@ -264,7 +266,7 @@ fn elixir(root: &Path) -> Option<Project> {
     Some(Project {
         kind: if mix.uses_phoenix { "Phoenix" } else { "Elixir" }.into(),
         framework: Some(Framework::Elixir),
-        speaks_http: mix.uses_phoenix,
+        probe: if mix.uses_phoenix { Probe::HomePage } else { Probe::Tcp },
         declared_name: mix.release,
         notes,
         migrate: mix
@@ -294,24 +296,18 @@ fn node(root: &Path, is_image: bool) -> Option<Project> {
     if start.is_none() && has_any(root, &others) {
         return None;
     }
-    let main = package["main"]
-        .as_str()
-        .or(["server.js", "index.js"].into_iter().find(|file| root.join(file).exists()));
+    // `npm init` writes a `main` whether or not the file exists. Any other may be a build's output.
+    let named = package["main"].as_str().filter(|it| *it != "index.js" || root.join(it).exists());
+    let usual = ["server.js", "index.js", "src/server.js", "src/index.js"];
+    let main = named.or(usual.into_iter().find(|file| root.join(file).exists()));
     let command = start.or_else(|| Some(vec!["node".to_owned(), main?.to_owned()]));
+    let command = if is_image { command.map(with_node_path) } else { command };
+    let servers = ["express", "fastify", "koa", "hono", "next", "nuxt", "@nestjs/platform-express"];
+    let speaks_http = servers.iter().any(|name| package["dependencies"][name].is_string());
     let mut project = Project {
         kind: "Node.js".into(),
         framework: Some(Framework::Node),
-        speaks_http: [
-            "express",
-            "fastify",
-            "koa",
-            "hono",
-            "next",
-            "nuxt",
-            "@nestjs/platform-express",
-        ]
-        .iter()
-        .any(|name| package["dependencies"][name].is_string()),
+        probe: if speaks_http { Probe::HomePage } else { Probe::Tcp },
         declared_name: package["name"].as_str().map(str::to_owned),
         build_note: Some("the release must contain node_modules and your build's output".into()),
         // In an image, run the script through npm, because the image's PATH lacks
@@ -329,7 +325,9 @@ fn node(root: &Path, is_image: bool) -> Option<Project> {
         project.notes.push("migrate should run `prisma migrate deploy`".into());
     }
     if package["dependencies"]["next"].is_string() {
-        project.writable.push(".next/cache");
+        project.uses_next = true;
+        project.writable.push(NEXT_CACHE);
+        project.build_cache = Some(NEXT_CACHE);
         project.notes.push(ASSETS_NOTE.into());
         // .next/server cannot be made writable too: a writable folder starts empty, which would
         // hide the built pages.
@@ -338,4 +336,14 @@ fn node(root: &Path, is_image: bool) -> Option<Project> {
         }
     }
     Some(project)
+}
+
+/// Lets a script's command find the packages' programs, which an image's `PATH` lacks.
+fn with_node_path(command: Argv) -> Argv {
+    let script = match &command[..] {
+        [program, ..] if program == "node" => return command,
+        [_, option, script] if option == "-c" => script.clone(),
+        _ => format!("exec {}", command.join(" ")),
+    };
+    vec!["sh".into(), "-c".into(), format!("PATH=$PWD/node_modules/.bin:$PATH; {script}")]
 }

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use model::Policy;
-use toml::Value;
 
-use super::command::{Argv, from_shell};
+use super::{
+    command::{Argv, from_shell},
+    probe::{HttpProbe, Probe},
+};
 
 /// Docker's default.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_TIMEOUT_SECS: u64 = 60;
 const PROCESS_TOOLS: [&str; 6] = ["pgrep", "pidof", "ps", "kill", "supervisorctl", "s6-svstat"];
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "0.0.0.0"];
 /// Options of curl and wget that customise the request. A check that uses one cannot become a plain
@@ -43,21 +44,17 @@ impl HealthCheck {
         })
     }
 
-    /// The manifest's `probe` value, for an image that exposes `port`. `None` if the check inspects
+    /// The probe for an image that exposes `port`. `None` if the check inspects
     /// processes: a probe runs in a separate container, and cannot see them.
-    pub(super) fn probe(&self, port: Option<u16>) -> Option<String> {
+    pub(super) fn probe(&self, port: Option<u16>) -> Option<Probe> {
         let mut words = self.command.iter().flat_map(|word| word.split([' ', '/']));
-        let check = match self.path(port) {
-            Some(path) => format!("kind = \"http\", path = {}", Value::from(path)),
-            None if words.any(|word| PROCESS_TOOLS.contains(&word)) => return None,
+        match self.path(port).and_then(|path| HttpProbe::checked(&path, Some(self.timeout))) {
+            Some(probe) => Some(Probe::Http(probe)),
+            None if words.any(|word| PROCESS_TOOLS.contains(&word)) => None,
             None => {
-                format!("kind = \"command\", command = {}", Value::from(self.command_on_port(port)))
+                Some(Probe::Command { command: self.command_on_port(port), timeout: self.timeout })
             }
-        };
-        Some(format!(
-            "{{ {check}, timeout = \"{}s\" }}",
-            self.timeout.as_secs().clamp(1, MAX_TIMEOUT_SECS)
-        ))
+        }
     }
 
     /// Replaces the exposed port with `$PORT` in the local URLs of a shell command.
@@ -77,24 +74,22 @@ impl HealthCheck {
         command
     }
 
-    pub(super) fn notes(&self, port: Option<u16>) -> Vec<String> {
-        let kind = if self.path(port).is_some() {
-            "the HEALTHCHECK became an HTTP probe, which needs status 200 and follows no redirect"
-        } else if self.probe(port).is_some() {
-            "the HEALTHCHECK runs every second in a container of its own: it must connect to $PORT, and sees no \
-             processes or temporary files of the service"
-        } else {
-            "the HEALTHCHECK is left out, because a probe sees no processes of the service"
-        };
-        let slow_start =
-            self.start_period.filter(|period| *period > Policy::default().deadlines.healthy);
-        let slow_start = slow_start.map(|period| {
-            format!(
-                "for its start period, set deadlines.healthy = \"{}s\" in a policy file",
-                period.as_secs()
-            )
-        });
-        [kind.to_owned()].into_iter().chain(slow_start).collect()
+    pub(super) fn note(&self, port: Option<u16>) -> &'static str {
+        match self.probe(port) {
+            Some(Probe::Http(_)) => {
+                "the HEALTHCHECK became an HTTP probe, which needs status 200 and follows no redirect"
+            }
+            Some(_) => {
+                "the HEALTHCHECK runs every second in a container of its own: it must connect to $PORT, and sees no \
+                 processes or temporary files of the service"
+            }
+            None => "the HEALTHCHECK is left out, because a probe sees no processes of the service",
+        }
+    }
+
+    /// The start period, if it is longer than a new process gets by default.
+    pub(super) fn slow_start(&self) -> Option<Duration> {
+        self.start_period.filter(|period| *period > Policy::default().deadlines.healthy)
     }
 
     /// The URL path, if the check is a plain curl or wget request to the service itself. Such a

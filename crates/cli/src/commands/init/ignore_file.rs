@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use super::project::Artifact;
+use super::project::Project;
 use crate::{
     commands::shared::folder::{Folder, IGNORE_FILE, MAX_LISTED_CREDENTIALS, list_paths, secrets},
     failure::Failure,
@@ -17,12 +17,12 @@ const HEADER: &str = "\
 const RAILS_KEYS: [&str; 2] = ["config/credentials/production.key", "config/master.key"];
 
 /// Writes the file unless there is one, and returns notes on what a push leaves out and sends.
-pub(super) fn write(root: &Path, artifact: &Artifact) -> Result<Vec<String>, Failure> {
+pub(super) fn write(root: &Path, project: &Project) -> Result<Vec<String>, Failure> {
     let file = root.join(IGNORE_FILE);
     if file.symlink_metadata().is_ok() {
         return Ok(vec![format!("kept your {IGNORE_FILE}")]);
     }
-    fs::write(&file, render(&Folder::open(root, &[])?)).map_err(|error| {
+    fs::write(&file, render(&Folder::open(root, &[])?, project)).map_err(|error| {
         let next = "before you push this folder, list .git and its credentials in that file";
         Failure::failed(format!("write {IGNORE_FILE}: {error}"), next)
     })?;
@@ -35,7 +35,7 @@ pub(super) fn write(root: &Path, artifact: &Artifact) -> Result<Vec<String>, Fai
         return Ok(vec![format!("wrote {IGNORE_FILE}, for .git and files with credentials")]);
     };
     let mut notes = vec![format!("wrote {IGNORE_FILE}, which leaves out {paths}")];
-    if matches!(artifact, Artifact::Image { .. }) {
+    if project.is_image() {
         notes.push("an image is sent whole, so make sure that .dockerignore lists them too".into());
     }
 
@@ -55,7 +55,7 @@ pub(super) fn write(root: &Path, artifact: &Artifact) -> Result<Vec<String>, Fai
 }
 
 /// The rules have no wildcards, which would also match built files and templates.
-fn render(folder: &Folder) -> String {
+fn render(folder: &Folder, project: &Project) -> String {
     let at_any_depth =
         |name: &str| if name.contains('/') { format!("**/{name}") } else { name.to_owned() };
     let mut rules = secrets::USUAL_FILES.map(at_any_depth).to_vec();
@@ -77,6 +77,7 @@ fn render(folder: &Folder) -> String {
     for (path, _) in folder.files().filter(|(path, _)| path.ends_with(".env/pyvenv.cfg")) {
         rules.extend(path.parent().map(|parent| format!("!/{}/", parent.display())));
     }
+    rules.extend(project.build_cache.map(|cache| format!("/{cache}")));
     format!("{HEADER}{}\n", rules.join("\n"))
 }
 
@@ -114,7 +115,7 @@ mod tests {
             fs::write(path, "dist").unwrap();
         }
 
-        let notes = write(root.path(), &Artifact::Folder).unwrap().join("\n");
+        let notes = write(root.path(), &Project::default()).unwrap().join("\n");
         for expected in
             ["leaves out .env, .env.qa, .git,", "secrets import .env`", "RAILS_MASTER_KEY"]
         {
@@ -129,11 +130,25 @@ mod tests {
     }
 
     #[test]
+    fn next_cache_is_left_out_of_the_build() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join(".next/cache")).unwrap();
+        for name in ["package.json", ".next/BUILD_ID", ".next/cache/page"] {
+            fs::write(root.path().join(name), r#"{"dependencies": {"next": "16"}}"#).unwrap();
+        }
+
+        write(root.path(), &Project::detect(root.path())).unwrap();
+        let folder = Folder::open(root.path(), &[]).unwrap();
+        let sent: Vec<_> = folder.files().map(|(path, _)| path.to_str().unwrap()).collect();
+        assert_eq!(sent, [IGNORE_FILE, ".next/BUILD_ID", "package.json"]);
+    }
+
+    #[test]
     fn existing_file_is_kept() {
         let root = tempfile::tempdir().unwrap();
         let file = root.path().join(IGNORE_FILE);
         fs::write(&file, "log").unwrap();
-        write(root.path(), &Artifact::Folder).unwrap();
+        write(root.path(), &Project::default()).unwrap();
         assert_eq!(fs::read_to_string(file).unwrap(), "log");
     }
 }

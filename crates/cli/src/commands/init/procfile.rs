@@ -4,11 +4,14 @@ use std::{io::ErrorKind, path::Path};
 
 use model::{ServiceName, output::sanitize};
 
+use super::project::WEB;
+
 /// No-break spaces, which appear in text copied from a web page. A shell would treat them as part
 /// of a word.
 const NO_BREAK_SPACES: [char; 3] = ['\u{a0}', '\u{2007}', '\u{202f}'];
 
-const MIGRATIONS: [&str; 6] = [
+const MIGRATIONS: [&str; 7] = [
+    "alembic upgrade",
     "db:migrate",
     "db:prepare",
     "db upgrade",
@@ -16,6 +19,10 @@ const MIGRATIONS: [&str; 6] = [
     "artisan migrate",
     "migrate deploy",
 ];
+
+/// Names and commands' last words that stand for a task or a console.
+const ONE_OFFS: &str = "bash build console dbconsole irb migrate migration migrations rake repl \
+    seed setup sh shell shell_plus test tests tinker";
 
 #[derive(Debug, Default)]
 pub(super) struct Procfile {
@@ -55,6 +62,10 @@ impl Procfile {
                     && name.parse::<ServiceName>().is_ok_and(|name| !name.is_system())
             }) {
                 Some(("release", command)) => procfile.release = Some(command.to_owned()),
+                Some((name, command)) if is_one_off(name, command) => procfile.notes.push(format!(
+                    "the Procfile's {name} is no service, because it ends: start it with `deployinator run -- COMMAND`, \
+                     or put it into migrate to run it once for each release"
+                )),
                 Some((name, command)) => procfile.add_process(name, command),
                 None => procfile
                     .notes
@@ -75,6 +86,12 @@ impl Procfile {
                 "the Procfile's {name} starts a separate Redis on each of its hosts: give it only one"
             ));
         }
+        if name == WEB && has_fixed_address(command) {
+            self.notes.push(format!(
+                "the Procfile's {name} has a fixed address or port: make it listen on 0.0.0.0 and $PORT, \
+                 because a new release starts on a second port"
+            ));
+        }
         let direct = without_thruster(command);
         if direct.is_some() {
             self.notes.push(format!(
@@ -84,6 +101,28 @@ impl Procfile {
         self.processes.retain(|(other, _)| other != name);
         self.processes.push((name.to_owned(), direct.unwrap_or_else(|| command.to_owned())));
     }
+}
+
+fn has_fixed_address(command: &str) -> bool {
+    let fixed = r"(?:-b|--bind|--host|--listen)[ =](?:127\.0\.0\.1|localhost|\S*:\d+\b)|(?:-p|--port)[ =]\d+\b";
+    regex_lite::Regex::new(fixed).expect("it is valid").is_match(command)
+}
+
+/// Whether a line is a task or a console. Heroku and Dokku start only `web` until they are asked
+/// to, so such lines do no harm there.
+fn is_one_off(name: &str, command: &str) -> bool {
+    let is_listed = |word: &str| ONE_OFFS.split(' ').any(|listed| listed == word);
+    let is_hook = ["pre", "post"].iter().any(|time| name.starts_with(time))
+        && ["deploy", "release"].iter().any(|step| name.ends_with(step));
+    // Only the last command of a chain has to keep running.
+    let last = command.rsplit([';', '&', '|']).next().unwrap_or(command);
+    let words: Vec<&str> = last.split_whitespace().collect();
+    // The arguments of a worker name queues or an environment.
+    let has_arguments = words.iter().any(|word| word.starts_with('-') || word.contains("work"));
+    let ends = MIGRATIONS.iter().any(|migration| last.contains(migration))
+        || words.iter().any(|word| ["collectstatic", "assets:precompile"].contains(word))
+        || (!has_arguments && words.last().is_some_and(|word| is_listed(word)));
+    name != WEB && (is_listed(name) || is_hook || ends)
 }
 
 /// Removes the `thrust` wrapper (Thruster, Rails's HTTP proxy) from a command. `None` if there is

@@ -1,16 +1,20 @@
-//! Combines a project's framework, Procfile, Dockerfile and flake into its services.
+//! Combines a project's framework, Procfile, Dockerfile, flake and previous tool into its services.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
-use model::{ServiceName, ids::InvalidId};
+use model::{ServiceName, advice::SetPolicy, ids::InvalidId};
 
 use super::{
     command::{Argv, argv, from_shell},
     dockerfile::Dockerfile,
     files::read,
     frameworks::{self, Framework},
+    healthcheck::HealthCheck,
     name,
+    previous::Previous,
+    probe::Probe,
     procfile::Procfile,
+    python,
 };
 
 pub(super) const WEB: &str = "web";
@@ -50,20 +54,24 @@ pub(super) struct Project {
     pub(super) declared_name: Option<String>,
     /// How to prepare a release that is not an image.
     pub(super) build_note: Option<String>,
-    /// Manual steps before the first push.
+    /// Manual steps before the first push. [`Self::all_notes`] adds those that depend on options.
     pub(super) notes: Vec<String>,
     pub(super) migrate: Option<Argv>,
     pub(super) environment: Vec<(&'static str, String)>,
     pub(super) environment_comment: &'static str,
     /// The web service is the first.
     pub(super) services: Vec<Service>,
-    /// The web service is known to speak HTTP.
-    pub(super) speaks_http: bool,
-    /// The selected fleet cannot read the keys of fleet level 7.
-    pub(super) has_older_fleet: bool,
-    pub(super) health_path: Option<&'static str>,
-    /// The probe of the image, which replaces `health_path`.
-    pub(super) probe: Option<String>,
+    /// The level of the selected fleet, if one answers.
+    pub(super) fleet_level: Option<u32>,
+    pub(super) probe: Probe,
+    /// The time that the web service needs to start, if the default policy allows less.
+    pub(super) slow_start: Option<Duration>,
+    /// The image's working directory, if it is known.
+    pub(super) working_directory: Option<String>,
+    pub(super) may_use_sqlite: bool,
+    pub(super) uses_next: bool,
+    /// A folder that the build fills, and the release does not need.
+    pub(super) build_cache: Option<&'static str>,
     pub(super) writable: Vec<&'static str>,
     pub(super) persistent: Vec<String>,
     /// The value of `data`, if the user has chosen one.
@@ -83,17 +91,30 @@ impl Project {
         let procfile = Procfile::find(root).unwrap_or_default();
         let has_flake = read(root, "flake.nix").is_some_and(|flake| !has_only_shells(&flake));
         let mut project = frameworks::detect(root, dockerfile.is_some()).unwrap_or_default();
-        project.speaks_http |= procfile.has(WEB)
-            || matches!(
-                project.framework,
-                Some(Framework::Rails | Framework::Django | Framework::Laravel)
-            );
-        project.add_procfile(&procfile, dockerfile.is_none() && !has_flake);
+        if procfile.has(WEB) {
+            project.probe.assume_http();
+        }
+        let is_python = matches!(project.framework, Some(Framework::Django | Framework::Python));
+        let mut python = python::Commands::new(root);
+        if is_python && dockerfile.is_none() && !has_flake {
+            project.add_procfile(&procfile, |command| from_shell(&python.convert(command)));
+        } else {
+            project.add_procfile(&procfile, from_shell);
+        }
+        if is_python {
+            let is_django = project.framework == Some(Framework::Django);
+            project.build_note = Some(python.build_note(if is_django { "gunicorn " } else { "" }));
+        }
         if let Some(dockerfile) = &dockerfile {
             project.choose_image_command(root, dockerfile, &procfile);
-            project.add_dockerfile(dockerfile);
+            project.add_dockerfile(root, dockerfile);
         } else if let Some(note) = project.build_note.take() {
             project.notes.insert(0, note);
+        }
+        if is_python {
+            // Gunicorn and Uvicorn trust only a proxy on loopback. Django then takes HTTPS for HTTP,
+            // and refuses every form.
+            project.environment.push(("FORWARDED_ALLOW_IPS", "*".into()));
         }
         if has_flake {
             project.add_flake();
@@ -109,8 +130,27 @@ impl Project {
         if project.kind.is_empty() {
             project.kind = "this folder".into();
         }
-        project.add_storage_notes(dockerfile.as_ref());
+        project.add_previous(root, dockerfile.as_ref());
         project
+    }
+
+    pub(super) fn is_image(&self) -> bool {
+        matches!(self.artifact, Artifact::Image { .. })
+    }
+
+    /// The notes, including those that depend on the services' final names and on `data`.
+    pub(super) fn all_notes(&self) -> Vec<String> {
+        let mut notes = self.notes.clone();
+        notes.extend(self.storage_note().map(str::to_owned));
+        notes.extend(self.probe.next_note(self.fleet_level).filter(|_| self.uses_next));
+        if let Some((period, web)) = self.slow_start.zip(self.services.first()) {
+            notes.push(format!(
+                "for the HEALTHCHECK's start period, run this after setup: `{}`",
+                SetPolicy::Deadline { service: web.name.as_str(), key: "healthy", to: period }
+            ));
+        }
+        notes.extend(self.services.iter().filter_map(|service| self.scheduler_note(service)));
+        notes
     }
 
     pub(super) fn service_names(&self) -> Result<Vec<ServiceName>, InvalidId> {
@@ -131,7 +171,8 @@ impl Project {
     }
 
     pub(super) fn set_port(&mut self, port: u16) {
-        if let Some(exposed) = self.port.replace(port).filter(|exposed| *exposed != port) {
+        let exposed = self.port.replace(port).filter(|_| self.is_image());
+        if let Some(exposed) = exposed.filter(|exposed| *exposed != port) {
             self.notes.push(format!(
                 "the image exposes port {exposed}, but no port is mapped: it must listen on PORT"
             ));
@@ -174,7 +215,7 @@ impl Project {
     /// provide only a development shell.
     fn add_flake(&mut self) {
         let copy = format!("add `cp {} $out/` to the package's postInstall", manifest::FILE);
-        if matches!(self.artifact, Artifact::Image { .. }) {
+        if self.is_image() {
             self.notes.push(format!(
                 "to deploy with flake.nix instead, set the commands, {copy}, run `nix build`, and push ./result"
             ));
@@ -222,7 +263,7 @@ impl Project {
     /// Deploys the project as an image. The image has its own environment variables, so the
     /// framework's are dropped. The framework still supplies the migration, workers and
     /// persistent folders.
-    fn add_dockerfile(&mut self, dockerfile: &Dockerfile) {
+    fn add_dockerfile(&mut self, root: &Path, dockerfile: &Dockerfile) {
         let name = dockerfile.name;
         self.kind = if self.kind.is_empty() {
             format!("a {name}")
@@ -240,8 +281,6 @@ impl Project {
             self.notes.push(format!(
                 "an image cannot listen on port {low}: the application must listen on PORT"
             ));
-        } else if self.port.is_none() && self.services.iter().any(|service| service.is_web) {
-            self.notes.push(format!("the {name} exposes no port: check the one in the file"));
         }
         if !dockerfile.copies_manifest {
             self.notes.push(format!(
@@ -249,55 +288,66 @@ impl Project {
                 manifest::FILE
             ));
         }
-        if let Some(check) = &dockerfile.health_check
-            && self.services.iter().any(|service| service.is_web)
-        {
-            self.probe = check.probe(self.port);
-            self.notes.extend(check.notes(self.port));
-        }
         // A command is appended to the image's ENTRYPOINT, so remove that prefix if the command
         // repeats it.
         let entry_point = &dockerfile.entry_point;
-        for command in self.services.iter_mut().map(|it| &mut it.command).chain(&mut self.migrate) {
+        let with_command = self.services.iter_mut().filter(|it| !(it.is_web && self.keeps_cmd));
+        let mut has_whole_command = false;
+        for command in with_command.map(|it| &mut it.command).chain(&mut self.migrate) {
             if command.len() > entry_point.len() && command.starts_with(entry_point) {
                 command.drain(..entry_point.len());
+            } else {
+                has_whole_command = true;
             }
         }
+        if let Some(words) = dockerfile.doubtful_entry_point(root).filter(|_| has_whole_command) {
+            self.notes.push(format!(
+                "the commands are only arguments of the image's ENTRYPOINT ({words}). Unless that runs them, \
+                 give each service `entrypoint = []` and its whole command"
+            ));
+        }
         self.writable.clear();
-        dockerfile.volumes.iter().for_each(|volume| self.add_volume(volume));
+        self.working_directory.clone_from(&dockerfile.working_directory);
+        for volume in &dockerfile.volumes {
+            self.add_volume(volume);
+        }
     }
 
-    /// Adds a Dockerfile's `VOLUME` to the persistent folders, unless it is temporary, already
-    /// covered, or has an unusual path. `push` warns about a volume that is left out.
-    fn add_volume(&mut self, volume: &str) {
-        let path = Path::new(volume);
-        let is_plain = volume.chars().all(|it| it.is_ascii_alphanumeric() || "/-_.".contains(it))
-            && !volume.contains("..");
-        let is_listed = self
-            .persistent
-            .iter()
-            .any(|known| path.ancestors().any(|outer| outer.ends_with(known)));
-        if !is_plain || is_listed || manifest::is_temporary_volume(path) {
-            return;
+    /// Takes the port, the health check and the volumes of the tool that deploys the project
+    /// today. They are known to work, so they win over those of the Dockerfile and the framework.
+    fn add_previous(&mut self, root: &Path, dockerfile: Option<&Dockerfile>) {
+        let has_web = self.services.iter().any(|service| service.is_web);
+        let previous = Previous::find(root, has_web);
+        let check = dockerfile.and_then(|file| file.health_check.as_ref()).filter(|_| has_web);
+        self.slow_start = check.and_then(HealthCheck::slow_start);
+        // Every new Rails project has Kamal's file, so there only the routes prove that /up exists.
+        let default = previous.default_probe.filter(|_| self.framework != Some(Framework::Rails));
+        if let Some(probe) = previous.probe.or(default.filter(|_| check.is_none())) {
+            self.probe = Probe::Http(probe);
+        } else if let Some(check) = check {
+            self.notes.push(check.note(self.port).into());
+            if let Some(probe) = check.probe(self.port) {
+                self.probe = probe;
+            }
         }
-        let is_inside = |known: &Path| {
-            known.ancestors().any(|it| it.file_name().is_some() && path.ends_with(it))
-        };
-        self.persistent.retain(|known| !is_inside(Path::new(known)));
-        self.persistent.push(volume.to_owned());
+
+        self.port = previous.port.or(self.port);
+        if let Some(Dockerfile { name, ports, .. }) = dockerfile
+            && has_web
+            && ports.is_empty()
+            && self.port.is_none()
+        {
+            self.notes.push(format!("the {name} exposes no port: check the one in the file"));
+        }
+        for (volume, file) in &previous.volumes {
+            self.add_declared_volume(volume, file);
+        }
+        self.name_possible_volumes(&previous.possible_volumes);
+        self.notes.extend(previous.notes);
     }
 
     /// A Procfile's commands replace the framework's usual ones.
-    fn add_procfile(&mut self, procfile: &Procfile, is_folder: bool) {
-        let uses_host_python =
-            is_folder && matches!(self.framework, Some(Framework::Django | Framework::Python));
-        let convert = |command: &str| {
-            if uses_host_python {
-                from_shell(&frameworks::with_host_python(command))
-            } else {
-                from_shell(command)
-            }
-        };
+    fn add_procfile(&mut self, procfile: &Procfile, mut convert: impl FnMut(&str) -> Argv) {
         self.notes.extend_from_slice(&procfile.notes);
         if let Some(command) = &procfile.release {
             self.migrate = Some(convert(command));
@@ -319,13 +369,26 @@ impl Project {
         };
     }
 
-    fn add_storage_notes(&mut self, dockerfile: Option<&Dockerfile>) {
-        if !self.persistent.is_empty() {
-            self.notes.push(super::data::UNSHARED_NOTE.into());
-        }
-        if dockerfile.is_none() && self.services.len() > 1 && !self.persistent.is_empty() {
-            let folders = self.persistent.join(", ");
-            self.notes.push(format!("the services on a host share {folders} only if they have the same user, which setup's --user chooses"));
+    fn scheduler_note(&self, service: &Service) -> Option<String> {
+        let name = &service.name;
+        // All services run on the data host, if there is one.
+        if matches!(self.data, Some("exclusive" | "one-host")) {
+            None
+        } else if service.is_web {
+            manifest::is_scheduler(WEB, &service.command).then(|| {
+                format!("{name} starts a scheduler on each of its hosts: move that to a service of its own")
+            })
+        } else {
+            // A lost data host needs a restore instead, and `status` prints that command.
+            let may_have_data = self.may_use_sqlite || !self.persistent.is_empty();
+            let condition = if may_have_data { ", and you have not set data" } else { "" };
+            manifest::is_scheduler(name, &service.command).then(|| {
+                format!(
+                    "{name} is a scheduler, so setup gives it to one host. On EC2, replace it with [job.NAME] tables. \
+                     If its host h1 is lost{condition}: `deployinator recover --lost h1 && deployinator setup root@h2 --service {name}`, \
+                     and if it has secrets: `deployinator secrets import FILE --service {name}`"
+                )
+            })
         }
     }
 }

@@ -4,15 +4,10 @@ use toml::Value;
 
 use super::{
     data,
-    project::{Artifact, Project, Service},
+    project::{Project, Service},
 };
 
 const DEFAULT_PORT: u16 = 8080;
-const TCP_PROBE: &str =
-    r#"probe = { kind = "tcp" }    # better: { kind = "http", path = "/healthz" }"#;
-const LENIENT_PROBE: &str = r#"# Any answer passes, except that a status of 500 or more fails a new release.
-probe = { kind = "http", path = "/", lenient = true, timeout = "5s" }"#;
-const HANG_COMMENT: &str = r#"# restart_if_hung = "60s"    # also restarts all hosts if a database outage blocks the probe"#;
 
 pub(super) fn render(project: &Project, name: &str) -> String {
     let mut lines = vec![
@@ -50,7 +45,7 @@ fn table(project: &Project, service: &Service) -> Vec<String> {
     } else {
         lines.push(command);
     }
-    if matches!(project.artifact, Artifact::Image { .. }) {
+    if project.is_image() {
         lines.push(
             "container = {}    # as in Docker: each start gets a fresh copy of the image's files"
                 .to_owned(),
@@ -58,19 +53,7 @@ fn table(project: &Project, service: &Service) -> Vec<String> {
     }
     if service.is_web {
         lines.push(format!("port = {}    # passed as PORT", project.port.unwrap_or(DEFAULT_PORT)));
-        let probe = match (&project.probe, project.health_path) {
-            (Some(probe), _) => format!("probe = {probe}"),
-            (None, Some(path)) => format!(r#"probe = {{ kind = "http", path = "{path}" }}"#),
-            (None, None) if project.speaks_http && !project.has_older_fleet => {
-                LENIENT_PROBE.to_owned()
-            }
-            (None, None) => TCP_PROBE.to_owned(),
-        };
-        let sees_hangs = !probe.contains(r#"kind = "tcp""#);
-        lines.push(probe);
-        if sees_hangs && !project.has_older_fleet {
-            lines.push(HANG_COMMENT.to_owned());
-        }
+        lines.extend(project.probe.lines(project.fleet_level));
         lines.extend(project.assets.map(|folder| {
             format!(r#"assets = "{folder}"    # old and new releases offer each other's files"#)
         }));

@@ -1,3 +1,6 @@
+mod previous;
+mod processes;
+
 use std::{collections::BTreeSet, fs};
 
 use super::*;
@@ -26,7 +29,7 @@ fn manifest(files: &[(&str, &str)]) -> String {
 
 /// The valid manifest of a project, followed by its notes.
 fn output(files: &[(&str, &str)]) -> String {
-    manifest(files) + &detect(files).notes.join("\n")
+    manifest(files) + &detect(files).all_notes().join("\n")
 }
 
 #[track_caller]
@@ -257,8 +260,9 @@ fn python_procfile_finds_vendored_programs() {
         assert_output(
             &[marker, procfile, ("package.json", "{}")],
             &[
+                r#"PYTHONPATH = ".:vendor""#,
                 r#"PATH = "vendor/bin:"#,
-                r#"["python3", "-m", "gunicorn", "shop.wsgi"]"#,
+                r#"["python3", "vendor/bin/gunicorn", "shop.wsgi"]"#,
                 r#"["python3", "up.py"]"#,
             ],
         );
@@ -343,6 +347,17 @@ fn thruster_is_left_out_unless_it_has_a_port() {
 }
 
 #[test]
+fn next_without_a_health_check_is_advised_to_probe_a_route() {
+    let next = ("package.json", r#"{"main": "a.js", "dependencies": {"next": "16"}}"#);
+    let express = ("package.json", r#"{"main": "a.js", "dependencies": {"express": "5"}}"#);
+    let check = ("fly.toml", "[[http_service.checks]]\npath = \"/health\"");
+    let line = r#"`probe = { kind = "http", path = "/ROUTE", visitor = true, timeout = "5s" }`"#;
+    assert_output(&[next], &[line]);
+    assert!(!output(&[next, check]).contains(line));
+    assert!(!output(&[express]).contains(line));
+}
+
+#[test]
 fn next_pages_are_writable_only_in_an_image() {
     let package = ("package.json", r#"{"dependencies": {"next": "14"}}"#);
     assert_output(&[package, IMAGE], &["container = {}"]);
@@ -362,10 +377,7 @@ fn laravel_is_detected_despite_package_json() {
     let files =
         [("artisan", ""), ("composer.json", "{}"), ("package.json", "{}"), ("app/Jobs/A.php", "")];
     assert_eq!(detect(&files).kind, "Laravel");
-    assert_output(
-        &files,
-        &[r#""migrate", "--force"]"#, "--listen :$PORT", "queue:work", "the same user"],
-    );
+    assert_output(&files, &[r#""migrate", "--force"]"#, "--listen :$PORT", "queue:work"]);
 }
 
 #[test]
@@ -416,18 +428,21 @@ fn healthcheck_becomes_the_probe() {
     for (check, probe) in [
         (
             "--timeout=3s CMD curl -f http://localhost:5000/up || exit 1",
-            r#""http", path = "/up", timeout = "3s""#,
+            r#""http", path = "/up", visitor = true, timeout = "3s""#,
         ),
-        (r#"CMD ["wget", "-q", "127.0.0.1:5000"]"#, r#""http", path = "/", timeout = "30s""#),
+        (
+            r#"CMD ["wget", "-q", "127.0.0.1:5000"]"#,
+            r#""http", path = "/", visitor = true, timeout = "30s""#,
+        ),
         (
             "--timeout=5m \\\n CMD curl \"http://localhost:${PORT:-80}/a\"",
-            r#""http", path = "/a", timeout = "60s""#,
+            r#""http", path = "/a", visitor = true, timeout = "60s""#,
         ),
         ("CMD curl http://localhost:9090/admin", r#"["curl", "http://localhost:9090/admin"]"#),
         ("CMD curl localhost:5000 | grep ok", r#"["sh", "-c", "curl localhost:$PORT | grep ok"]"#),
         ("CMD pgrep httpd", r#"probe = { kind = "tcp" }"#),
         ("CMD curl localhost:8000/\nEXPOSE 8000", "port = 8000"),
-        ("--start-period=5m CMD true", r#"deadlines.healthy = "300s""#),
+        ("--start-period=5m CMD true", "`deployinator policy set deadlines.healthy=5m web`"),
         ("CMD curl -H Host:a localhost:5000", r#"["curl", "-H","#),
         ("CMD true\nHEALTHCHECK NONE", r#"probe = { kind = "tcp" }"#),
     ] {
@@ -470,9 +485,40 @@ fn commands_do_not_repeat_the_entry_point() {
 fn web_process_gets_a_lenient_probe_if_the_fleet_can_read_it() {
     let mut project = detect(&[("Procfile", "web: ./serve")]);
     let text = template::render(&project, "shop");
-    assert!(text.contains("lenient = true") && text.contains("# restart_if_hung"), "{text}");
+    let line =
+        r#"probe = { kind = "http", path = "/", lenient = true, visitor = true, timeout = "5s" }"#;
+    assert!(text.contains(line) && text.contains("# restart_if_hung"), "{text}");
 
-    project.has_older_fleet = true;
+    project.fleet_level = Some(7);
+    let text = template::render(&project, "shop");
+    assert!(text.contains("lenient = true") && !text.contains("visitor"), "{text}");
+
+    project.fleet_level = Some(6);
     let text = template::render(&project, "shop");
     assert!(text.contains(r#"kind = "tcp""#) && !text.contains("restart_if_hung"), "{text}");
+}
+
+#[test]
+fn health_page_of_a_framework_is_probed_as_a_visitor() {
+    let files = rails_with(("config/routes.rb", "get 'up' => 'rails/health#show'"));
+    assert_output(&files, &[r#"probe = { kind = "http", path = "/up", visitor = true }"#]);
+}
+
+#[test]
+fn image_without_a_persistent_folder_gets_a_note() {
+    let note = "files are lost at each start";
+    assert_output(&[IMAGE], &[note]);
+    assert!(!output(&[("Dockerfile", "FROM a\nVOLUME /data")]).contains(note));
+    assert!(!output(&RAILS).contains(note));
+}
+
+#[test]
+fn node_image_without_cmd_finds_the_programs_of_its_packages() {
+    let package = ("package.json", r#"{"scripts": {"start": "pm2-runtime app.js"}}"#);
+    assert_output(
+        &[package, ("Dockerfile", "FROM node")],
+        &[
+            "\ncommand = [\"sh\", \"-c\", \"PATH=$PWD/node_modules/.bin:$PATH; exec pm2-runtime app.js\"]",
+        ],
+    );
 }

@@ -81,6 +81,23 @@ pub(super) async fn is_ancestor(folder: &Path, old: &str, new: &str) -> bool {
         && git(folder, &["merge-base", "--is-ancestor", old, new]).await.is_some()
 }
 
+/// The number of commits of `deployed` whose changes `pushed` lacks. A rebased or cherry-picked
+/// commit does not count. `None` if the checkout does not show where the two have parted.
+pub(super) async fn count_dropped(folder: &Path, pushed: &str, deployed: &str) -> Option<u64> {
+    if !is_hash(pushed) || !is_hash(deployed) {
+        return None;
+    }
+    git(folder, &["merge-base", pushed, deployed]).await?;
+    let range = format!("{pushed}...{deployed}");
+    let count = ["rev-list", "--count", "--cherry-pick", "--right-only", "--no-merges", &range];
+    git(folder, &count).await?.parse().ok()
+}
+
+/// Whether the checkout has the whole history of its commits, unlike most of those in CI.
+pub(super) async fn is_complete(folder: &Path) -> bool {
+    git(folder, &["rev-parse", "--is-shallow-repository"]).await.as_deref() == Some("false")
+}
+
 pub(super) async fn subject(folder: &Path, hash: &str) -> Option<String> {
     git(folder, &["log", "-1", "--no-show-signature", "--format=%s", hash, "--"]).await
 }

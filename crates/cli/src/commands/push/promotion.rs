@@ -13,7 +13,7 @@ use crate::{
     args::ProvenanceArgs,
     commands::{
         Context, check_quorum,
-        shared::{application, connection, fleet_level, lookup},
+        shared::{application, connection, fleet_level, lookup, release_download},
     },
     failure::Failure,
     render::{ProgressMeter, short},
@@ -98,8 +98,8 @@ impl Promotion {
             short(id.as_str()),
             self.fleet
         ));
-        let download = self.client.download(&self.services[0], &id).await;
-        let mut download = download.map_err(|error| in_fleet(&self.fleet, error.into()))?;
+        let download = release_download::start(&self.client, &self.services[0], &id).await;
+        let mut download = download.map_err(|failure| in_fleet(&self.fleet, failure))?;
         let interrupted = |why| {
             let text = format!("fleet {}: the download broke off: {why}", self.fleet);
             Failure::unavailable(text, "nothing was pushed: push again")

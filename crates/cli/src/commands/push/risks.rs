@@ -2,18 +2,14 @@
 
 use std::path::Path;
 
-use api::{
-    application::short_commit,
-    v1::{PushRequest, ServiceStatus},
-};
-use model::{ServiceName, fleet::Provenance};
+use api::v1::{PushRequest, ServiceStatus};
+use model::ServiceName;
 use provision::join;
 
-use super::checkout;
 use crate::{
     commands::{
         Context,
-        shared::{application, confirm, gates::in_progress, scratch},
+        shared::{application, confirm, scratch},
         unless_refused,
     },
     failure::Failure,
@@ -88,44 +84,7 @@ pub(super) async fn confirm_first_system(
         .await
 }
 
-/// Asks before a commit replaces its descendant. A shallow or outdated checkout cannot tell.
-pub(super) async fn confirm_older_commit(
-    context: &Context,
-    services: &[ServiceName],
-    commit: &str,
-    source: &Path,
-) -> Result<(), Failure> {
-    let commit = commit.trim_end_matches(Provenance::DIRTY);
-    let folder = match source.parent() {
-        _ if source.is_dir() => source,
-        Some(parent) if source.is_file() && parent.is_dir() => parent,
-        _ => Path::new("."),
-    };
-    // Every commit that the checkout has is its own ancestor.
-    if !checkout::is_ancestor(folder, commit, commit).await {
-        return Ok(());
-    }
-
-    for service in context.service_statuses(services).await? {
-        let pushes = in_progress(Some(&service)).filter(|it| !it.is_rollback());
-        let pushed = pushes.flat_map(|it| &it.provenance).map(|it| it.git_rev.as_str());
-        for newer in pushed.chain([service.git_rev()]) {
-            let newer = newer.trim_end_matches(Provenance::DIRTY);
-            if checkout::is_ancestor(folder, commit, newer).await
-                && !checkout::is_ancestor(folder, newer, commit).await
-            {
-                let [old, new] = [commit, newer].map(|it| short_commit(it).unwrap_or_default());
-                let name = &service.service;
-                let warning =
-                    format!("{old} is older than {new}, which {name} has, so this undoes commits");
-                return warn_and_ask(&[warning]).await;
-            }
-        }
-    }
-    Ok(())
-}
-
-async fn warn_and_ask(warnings: &[String]) -> Result<(), Failure> {
+pub(super) async fn warn_and_ask(warnings: &[String]) -> Result<(), Failure> {
     warnings.iter().for_each(|warning| render::warn(warning));
     if warnings.is_empty() || !confirm::must_confirm() {
         return Ok(());

@@ -180,8 +180,15 @@ impl ManagedHosts {
         for edit in self.edits(plan) {
             let name = edit.host.name();
             for account in unused_accounts(edit, plan) {
-                let has_files =
-                    kept.iter().any(|it| it.host == name.as_str() && it.service == account);
+                // A partner's account may own what any earlier removal has kept.
+                let is_partners = !plan.has_service(account);
+                let earlier =
+                    plan.status.removals.iter().filter(|it| !plan.has_service(&it.service));
+                let mut removals =
+                    kept.iter().chain(earlier.filter(|it| is_partners && !it.kept.is_empty()));
+                let has_files = removals.any(|removal| {
+                    removal.host == name.as_str() && (is_partners || removal.service == account)
+                });
                 if has_files || !plan.args.delete_data {
                     lines.push(format!("{name} keeps the account {account} and its home"));
                     continue;
@@ -203,7 +210,7 @@ fn declared_on(host: &HostId, plan: &Plan<'_>, status: &StatusResponse) -> Vec<S
     declared.map(|(service, _)| service.clone()).collect()
 }
 
-/// The accounts that `setup` has named after the services, and that no other service uses.
+/// The accounts that `setup` has given to the services, and that no other service uses.
 fn unused_accounts<'a>(edit: &'a Edit, plan: &'a Plan<'_>) -> impl Iterator<Item = &'a str> {
     let is_used = move |account: &str| {
         let mut names =
@@ -211,5 +218,13 @@ fn unused_accounts<'a>(edit: &'a Edit, plan: &'a Plan<'_>) -> impl Iterator<Item
         names.any(|name| name.as_deref() == Some(account))
     };
     let own = edit.host.facts.own_accounts.iter().map(String::as_str);
-    own.filter(move |account| plan.has_service(account) && !is_used(account))
+    let was_given = move |account: &str| {
+        plan.has_service(account)
+            || plan
+                .args
+                .services
+                .iter()
+                .any(|name| edit.host.facts.derived_account(name) == Some(account.into()))
+    };
+    own.filter(move |account| was_given(account) && !is_used(account))
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api::v1::{HostStatus, ServiceSecrets, ServiceStatus, StatusResponse};
 use model::{
     Role, ServiceName,
+    advice::RemoveHost,
     fleet::{Rejection, since},
     orphan_notice,
 };
@@ -160,9 +161,7 @@ impl<'a> Plan<'a> {
         }
         let silent = self.declarations(&self.status).find(|(_, host)| host.silent_ms.is_some());
         let Some((service, HostStatus { host, .. })) = silent else { return Ok(()) };
-        let next = format!(
-            "start its agent; if it is gone permanently: `deployinator hosts remove {host} --reason WHY`"
-        );
+        let next = format!("start its agent; if it {}", RemoveHost(host).when_gone());
         Err(Failure::rejected(format!("{host} is unreachable, and may still run {service}"), &next))
     }
 

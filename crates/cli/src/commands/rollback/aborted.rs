@@ -1,6 +1,6 @@
 //! The result of a rollback that has aborted a push, and has nothing to undo in the named services.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use api::{
     Exit, MaybeStale as _,
@@ -86,18 +86,37 @@ pub(super) async fn report_cancelled(
         Err(failure) if waits => return Err(unknown_result(id, &failure.text)),
         statuses => statuses.unwrap_or_default(),
     };
+    let mut results = Vec::new();
     for service in &statuses {
         let running = service.hosts.iter().flat_map(|host| &host.current);
         let running = Vec::from_iter(BTreeSet::from_iter(running.map(|it| short(&it.id))));
-        let running = if running.is_empty() { "no release".into() } else { running.join(" and ") };
-        context.printer.progress(&format!("{} runs {running}", service.service));
+        let result = match &running[..] {
+            [] => format!("{} runs no release", service.service),
+            // A host that a superseded push has changed may still be on its way back.
+            [release] if service.completed.as_ref().is_some_and(|it| short(&it.id) == *release) => {
+                format!("{} stays on {}", service.service, service.version())
+            }
+            _ => format!("{} runs {}", service.service, running.join(" and ")),
+        };
+        context.printer.progress(&result);
         context.printer.warn_of_excluded_hosts(service);
+        results.push(result);
+    }
+    let can_go_back = statuses.iter().any(|service| service.rollback_target.is_some());
+    let next = if can_go_back { "to leave that release too, roll back again" } else { "" };
+    if can_go_back {
+        context.printer.progress(&format!("  next: {next}"));
     }
     if_down.check(statuses.iter())?;
 
     if context.json && waits {
-        let ended = Ended { rollout: id.0, outcome: Outcome::Aborted.into(), ..Ended::default() };
-        context.printer.ended(&services[0], &ended, &BTreeMap::new());
+        context.printer.json_cancelled(&Ended {
+            rollout: id.0,
+            outcome: Outcome::Aborted.into(),
+            reason: results.join("; "),
+            next: next.to_owned(),
+            ..Ended::default()
+        });
     }
     Ok(Exit::Done.code())
 }

@@ -20,9 +20,7 @@ impl Scope {
     pub(super) fn new(services: Vec<ServiceName>, args: &ServiceList) -> Self {
         let named = args.names();
         if services.len() > 1 {
-            let mut audience = render::audience::current();
-            audience.services = services.iter().map(ToString::to_string).collect();
-            audience.selection = named.iter().map(ToString::to_string).collect();
+            render::audience::set_services(&services, &named);
         }
         Self { services, named }
     }

@@ -227,7 +227,9 @@ async fn follow_to_end(
             options.if_down.check(state.status.with_system().filter(is_unchanged))?;
             if state.was_active || options.outlives_reader {
                 let changed = state.status.services.iter().filter(|it| !is_unchanged(it));
-                context.printer.completed(&changed.collect::<Vec<_>>());
+                let changed: Vec<_> = changed.collect();
+                context.printer.completed(&changed);
+                changed.into_iter().for_each(warn_of_probe);
                 for service in &state.status.services {
                     context.printer.warn_of_excluded_hosts(service);
                 }
@@ -242,6 +244,14 @@ async fn follow_to_end(
             }
         }
         return probation::follow(context, options, state, &ended).await;
+    }
+}
+
+/// All hosts run the same release, so one host's warning stands for all.
+fn warn_of_probe(service: &ServiceStatus) {
+    let mut hosts = service.hosts.iter().filter(|host| host.is_included());
+    if let Some(warning) = hosts.find_map(|host| host.health.as_ref()?.probe_warning.as_ref()) {
+        crate::render::warn(&format!("the probe of {}: {warning}", service.service));
     }
 }
 

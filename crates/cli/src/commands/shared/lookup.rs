@@ -180,6 +180,14 @@ impl Context {
                 found.insert(id.clone(), Release { id, ..Release::default() });
             }
         }
+        // So does the record of a migration.
+        if found.is_empty() {
+            let migrations = status.with_system().flat_map(|service| &service.migrations);
+            for migration in migrations.filter(|it| is_same_revision(it.git_rev(), query)) {
+                let id = migration.release.clone();
+                found.insert(id.clone(), Release { id, ..Release::default() });
+            }
+        }
         if found.keys().all(|id| matches_prefix(id, query)) {
             return Ok(query.to_owned());
         }

@@ -298,7 +298,14 @@ fn pending(
     let takes_part = |host: &&HostStatus| goal == Goal::Out || host.is_included();
     let hosts: Vec<&HostStatus> = service.hosts.iter().filter(takes_part).collect();
     let why = match hosts.iter().find(|host| host.phase() == Some(HostPhase::Stuck)) {
-        Some(stuck) if goal == Goal::In => format!("it fails to start on {}", stuck.host),
+        Some(stuck) if goal == Goal::In => {
+            let cause = detail_suffix(&stuck.trouble);
+            let text = format!("wait for {name}: its last start failed on {}{cause}", stuck.host);
+            let next = format!(
+                "see why: `deployinator status {name}`. Once the cause is fixed: `deployinator restart {name} --wait`"
+            );
+            return Err(Failure::failed(text, &next));
+        }
         None if goal == Goal::In && hosts.is_empty() => {
             "all of its hosts are drained, excluded or removed".to_owned()
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::{
-    application::{Application, short_commit},
+    application::{Application, Names, short_commit},
     v1::{Health, HostStatus, ServiceStatus, StatusResponse},
     view::State,
 };
@@ -12,7 +12,6 @@ use model::fleet::Provenance;
 use super::{RenderOptions, body, describe_state, push_lines};
 use crate::render::{
     ids::{join_truncated, short},
-    names::Names,
     paint::{Paint, columns, pad},
 };
 
@@ -63,9 +62,9 @@ pub(super) fn services(status: &StatusResponse, options: RenderOptions) -> Strin
     for (application, service, body) in rows {
         let application = pad(&application, application_width);
         let name = pad(&options.paint.strong(&service.service), service_width);
-        let facts = facts(status, service, options.paint).join("  ");
         let mut names = Names::default();
         names.add_service(service);
+        let facts = names.apply(&facts(status, service, options.paint).join("  "));
         let body = names.apply(&body);
         let gap = if body.is_empty() { "" } else { "\n" };
         text += &format!("{application}{name}  {facts}\n{body}{gap}");
@@ -96,7 +95,10 @@ fn facts(status: &StatusResponse, service: &ServiceStatus, paint: Paint) -> Vec<
         && !service.hosts.iter().any(HostStatus::is_transferring)
     {
         let version = commit.unwrap_or_else(|| short(&release.id));
-        facts.push(format!("running {version} on {}", count(service.capacity().serving, "host")));
+        let serving = service.hosts.iter().filter(|host| host.serves()).count();
+        // A system counts the hosts that are healthy, whichever release they have.
+        let hosts = if service.is_system() { service.capacity().serving } else { serving };
+        facts.push(format!("running {version} on {}", count(hosts, "host")));
     } else {
         facts.push(describe_state(service, paint));
         // With several releases, the body says which one the commit belongs to.

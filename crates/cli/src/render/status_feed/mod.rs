@@ -80,7 +80,7 @@ impl<'a> StatusFeed<'a> {
             if before
                 .is_none_or(|before| changes::comparable(before) != changes::comparable(status))
             {
-                let mut document = json::status(status);
+                let mut document = super::advise_json(json::status(status));
                 document["item"] = "status".into();
                 self.printer.write(&document.to_string());
             }

@@ -110,7 +110,10 @@ impl<'a> Cluster<'a> {
         let cli = self.fleet.cli();
         let mut command = self.network.client.command(cli.get_program());
         command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        command.env("TMPDIR", self.dir.path()).args([subcommand, "--service", SERVICE]);
+        command
+            .env("TMPDIR", self.dir.path())
+            .args(subcommand.split(' '))
+            .args(["--service", SERVICE]);
         command
     }
 

@@ -1,6 +1,6 @@
 //! Client access to a fleet on loopback.
 
-use std::{process::Command, time::Duration};
+use std::{net::SocketAddr, process::Command, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use api::v1::{
@@ -35,16 +35,7 @@ impl Fleet {
 
     /// Requests the status from one agent.
     pub async fn status_of(&self, number: usize) -> Result<StatusResponse> {
-        let address = self.agents[number].address;
-        let request = async {
-            let mut client = DeployinatorClient::new(trust::connect(address).await?);
-            anyhow::Ok(
-                client.status(StatusRequest { service: None, brief: false }).await?.into_inner(),
-            )
-        };
-        timeout(REQUEST_TIMEOUT, request)
-            .await
-            .with_context(|| format!("{address} did not answer"))?
+        status_at(self.agents[number].address).await
     }
 
     /// Tries the running agents in order, and returns the first status that is not stale.
@@ -81,4 +72,13 @@ impl Fleet {
         }
         Ok(events)
     }
+}
+
+/// Requests the status from the agent at `address`.
+pub(crate) async fn status_at(address: SocketAddr) -> Result<StatusResponse> {
+    let request = async {
+        let mut client = DeployinatorClient::new(trust::connect(address).await?);
+        anyhow::Ok(client.status(StatusRequest { service: None, brief: false }).await?.into_inner())
+    };
+    timeout(REQUEST_TIMEOUT, request).await.with_context(|| format!("{address} did not answer"))?
 }

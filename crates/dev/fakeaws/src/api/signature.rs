@@ -8,6 +8,7 @@ use std::{
 };
 
 use hyper::{StatusCode, header::AUTHORIZATION};
+use ports::format::hex;
 use sha2::{Digest as _, Sha256};
 
 use super::{Call, Service};
@@ -176,13 +177,6 @@ fn hmac(key: &[u8], text: &str) -> [u8; 32] {
     let padded = |pad: u8| block.map(|byte| byte ^ pad);
     let inner = Sha256::new().chain_update(padded(0x36)).chain_update(text).finalize();
     Sha256::new().chain_update(padded(0x5c)).chain_update(inner).finalize().into()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 /// Percent-encodes everything except letters, digits, `-._~` and the characters in `keep`.

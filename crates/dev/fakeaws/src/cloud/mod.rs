@@ -13,10 +13,7 @@ mod targets;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    fmt::Write,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use sha2::{Digest, Sha256};
 
@@ -110,8 +107,5 @@ fn is_instance_terminating(instances: &[Instance], target: &Target, now: Uptime)
 
 /// The first `bytes` bytes of the input's SHA-256, in hex.
 pub(crate) fn hex(input: &[u8], bytes: usize) -> String {
-    Sha256::digest(input).iter().take(bytes).fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    ports::format::hex(&Sha256::digest(input)[..bytes])
 }

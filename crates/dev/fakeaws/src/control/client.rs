@@ -239,6 +239,14 @@ impl Control {
         self.call(Method::DELETE, &format!("/groups/{group}/listeners"), &()).await
     }
 
+    /// Deletes a group with its targets and listeners.
+    ///
+    /// # Errors
+    /// When the call fails, or there is no such group.
+    pub async fn delete_group(&self, group: &str) -> Result<(), ControlError> {
+        self.call(Method::DELETE, &format!("/groups/{group}"), &()).await
+    }
+
     /// Creates a load balancer.
     ///
     /// # Errors

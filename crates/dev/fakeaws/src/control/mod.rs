@@ -19,6 +19,7 @@
 //! POST   /groups/NAME/drop      {id, port}         removes the target immediately, and aborts its requests
 //! POST   /balancers             NewBalancer -> BalancerView
 //! POST   /balancers/NAME/listeners  NewListener -> ListenerView
+//! DELETE /groups/NAME                              deletes the group and its listeners
 //! DELETE /groups/NAME/listeners                    detaches the group; its listeners respond with 503
 //! GET    /faults   POST /faults  Fault   DELETE /faults
 //! PUT    /rates                  [Rate]: rate limits; empty: unlimited
@@ -192,6 +193,14 @@ fn groups(
                 Ok(())
             };
             json(&shared.update(detach).map_err(conflict)?)
+        }
+        (&Method::DELETE, []) => {
+            let delete = |cloud: &mut Cloud, _| {
+                cloud.listeners.retain(|listener| listener.group != arn);
+                cloud.groups.retain(|group| group.arn != arn);
+                Ok(())
+            };
+            json(&shared.update(delete).map_err(conflict)?)
         }
         _ => no_such_call(method, path),
     }

@@ -61,6 +61,7 @@ impl Fixture for World {
             FaultKind::Throttled => Faults { throttle_calls: 1, ..Faults::default() },
             FaultKind::Transient => Faults { error_calls: 1, ..Faults::default() },
             FaultKind::Permanent => Faults { refuse_calls: 1, ..Faults::default() },
+            FaultKind::MissingGroup => Faults { missing_calls: 1, ..Faults::default() },
         });
     }
 

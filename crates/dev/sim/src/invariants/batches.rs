@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Fence,
-    host::{Instances, Step},
+    host::{ChangeStep, Instances},
 };
 
 use super::Verdict;
@@ -68,7 +68,7 @@ impl Batches {
         let predates_drain = world.at
             < world.target(instance).deregistered_at
                 + world.balancers[instance.service].staleness_ms;
-        if change.phase.step() == Some(Step::Joining)
+        if change.phase.step() == Some(ChangeStep::Joining)
             && self.out.contains_key(&instance)
             && (rejoins || world.exempts(Exception::StaleBalancer, predates_drain))
         {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use model::{
     Fence, ReleaseId, RolloutId, ServiceName,
     fleet::{
-        Availability, Change, Fleet, HostService, MigrationState, Mutation, Outcome, PhaseKind,
-        Purpose, Reply, Request, RolloutKind, RolloutPhase, Service, Task,
+        Availability, Fleet, HostService, MigrationState, Mutation, Outcome, PhaseKind, Purpose,
+        Reply, Request, RolloutKind, RolloutPhase, Service, Task, UpgradeLock,
     },
     policy::MigratePer,
 };
@@ -24,6 +24,8 @@ pub(crate) struct Downtime {
     /// The pushes that need a downtime. The value is true if the push had `--downtime`, and false
     /// if a policy asked.
     requested: BTreeMap<RolloutId, bool>,
+    /// The pushes that need a downtime only until this release of an earlier push has migrated.
+    inherited: BTreeMap<RolloutId, ReleaseId>,
     /// The services that must be down while a migration has the lock.
     down: BTreeMap<ServiceIndex, RequiredDowntime>,
     /// The last rollout whose migration may have broken any earlier code.
@@ -40,7 +42,7 @@ struct RequiredDowntime {
 
 /// Whether the change stops a host for a downtime. Such a grant is exempt from promise P1
 /// (capacity).
-pub(super) fn is_stop(service: &Service, change: &Change) -> bool {
+pub(super) fn is_stop(service: &Service, change: &UpgradeLock) -> bool {
     change.purpose == Purpose::Converge
         && change.to.is_none()
         && service.active().is_some_and(|it| {
@@ -78,7 +80,8 @@ impl Downtime {
             applied.before.services.values().flat_map(|service| service.rollouts().values());
         let pushes =
             rollouts.filter(|it| it.target.as_ref().is_some_and(|target| target.id == *release));
-        if let Some(has_flag) = pushes.filter_map(|it| self.requested.get(&it.id).copied()).max() {
+        let has_flag = |id| Some(*self.requested.get(&id)? || self.inherited.contains_key(&id));
+        if let Some(has_flag) = pushes.filter_map(|it| has_flag(it.id)).max() {
             self.requested.insert(RolloutId(applied.after.revision.0), has_flag);
         }
     }
@@ -102,7 +105,40 @@ impl Downtime {
             if has_flag || migrates && services.keys().any(is_wanted) {
                 self.requested.insert(*id, has_flag);
             }
+            if let Some(earlier) = rollout.downtime.inherited_from
+                && let Some(release) = self.release_with_flag(applied.before, earlier)
+            {
+                self.requested.insert(*id, false);
+                self.inherited.insert(*id, release);
+            }
         }
+        if let (Some(Request::Push { options, .. }), Reply::Joined(id)) =
+            (applied.request(), applied.reply)
+            && options.downtime
+            && self.inherited.remove(id).is_some()
+        {
+            self.requested.insert(*id, true);
+        }
+
+        self.inherited.retain(|id, earlier| {
+            let is_cancelled = services.values().any(|service| {
+                service.rollouts().get(id).is_some_and(|it| !it.downtime.requested)
+                    && has_migrated(service, earlier)
+            });
+            if is_cancelled {
+                self.requested.remove(id);
+            }
+            !is_cancelled
+        });
+    }
+
+    /// The release of a push that had `--downtime`, or has inherited it.
+    fn release_with_flag(&self, fleet: &Fleet, id: RolloutId) -> Option<ReleaseId> {
+        if self.requested.get(&id) != Some(&true) && !self.inherited.contains_key(&id) {
+            return None;
+        }
+        let rollout = fleet.services.values().find_map(|service| service.rollouts().get(&id))?;
+        Some(rollout.target.as_ref()?.id.clone())
     }
 
     pub(crate) fn on_entry(&mut self, world: &World, applied: &AppliedEntry<'_>) -> Verdict {

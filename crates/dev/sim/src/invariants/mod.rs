@@ -38,7 +38,8 @@ mod users;
 use model::{
     Fence, Release, ReleaseId, ServiceName,
     fleet::{
-        Change, Command, Fleet, HostService, MigrationLock, Mutation, Reply, Request, Rollout, Task,
+        Command, Fleet, HostService, MigrationLock, Mutation, Reply, Request, Rollout, Task,
+        UpgradeLock,
     },
 };
 
@@ -116,7 +117,7 @@ impl AppliedEntry<'_> {
     }
 
     /// The change that this entry has granted.
-    pub(crate) fn new_change<'a>(&self, host_service: &'a HostService) -> Option<&'a Change> {
+    pub(crate) fn new_change<'a>(&self, host_service: &'a HostService) -> Option<&'a UpgradeLock> {
         host_service.change.as_ref().filter(|change| change.fence.revision == self.after.revision)
     }
 }

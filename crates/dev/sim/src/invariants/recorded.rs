@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use model::fleet::{
-    Change, Fleet, HostService, MigrationEnd, MigrationState, Mutation, PartState, Purpose, Report,
-    Request, Rollout, RolloutPhase, Service, Task, Verdict as Resolution,
+    Fleet, HostService, MigrationEnd, MigrationState, Mutation, PartState, Purpose, Report,
+    Request, Rollout, RolloutPhase, Service, Task, UpgradeLock, Verdict as Resolution,
 };
 
 use super::{AppliedEntry, Verdict, downtime::is_stop};
@@ -126,7 +126,7 @@ fn check_grant(
     service: &Service,
     host: &model::HostId,
     host_service: &HostService,
-    change: &Change,
+    change: &UpgradeLock,
 ) -> Verdict {
     let stops_standby = host_service.stands_by && change.to.is_none();
     if change.purpose == Purpose::Park || is_stop(service, change) || stops_standby {

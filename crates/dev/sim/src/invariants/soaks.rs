@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use model::{
     Fence, Release,
-    fleet::{Change, Request, Rollout, Service},
+    fleet::{Request, Rollout, Service, UpgradeLock},
     policy::AfterCanary,
 };
 
@@ -72,7 +72,7 @@ impl Soaks {
 }
 
 /// Whether `after_canary = "together"` applies to a change that has just been granted.
-pub(super) fn is_past_canary(service: &Service, change: &Change) -> bool {
+pub(super) fn is_past_canary(service: &Service, change: &UpgradeLock) -> bool {
     let rollout = change.purpose.rollout().and_then(|id| service.rollouts().get(&id));
     service.policy.after_canary == AfterCanary::Together
         && rollout.is_none_or(|it| it.is_rollback() || (it.waves > 1 && it.is_proven()))

@@ -7,7 +7,7 @@ use model::{
     Fence, ReleaseId,
     fleet::{Mutation, Report},
     host::{
-        Answer, Denied, Effect, Event, Exit, Host, Ledger, MigrationRun, Observation,
+        Answer, Denied, Effect, Event, Exit, HostMachine, Ledger, MigrationRun, Observation,
         PrestartResult, ProbeError, Process, ReportId, Setup, TargetHealth,
     },
 };
@@ -107,7 +107,7 @@ impl Service {
 
 /// The agent's part of a service.
 pub(super) struct Driver {
-    machine: Host,
+    machine: HostMachine,
     wake: SimTime,
     /// The last [`Event::Suspend`] of this run.
     pub(super) suspension: Option<Option<Fence>>,
@@ -124,7 +124,7 @@ impl Driver {
             beside: None,
             seed: 0,
         };
-        Self { machine: Host::new(setup, service.ledger.clone()), wake: 0, suspension: None }
+        Self { machine: HostMachine::new(setup, service.ledger.clone()), wake: 0, suspension: None }
     }
 }
 
@@ -232,7 +232,7 @@ impl World {
                 Event::Started { ticket, result: local.set_process(fence, Some(release.id), at) }
             }
             Effect::KeepRunning { ticket, .. } => Event::KeepRunningSet { ticket, result: Ok(()) },
-            Effect::Probe { ticket } => {
+            Effect::Probe { ticket, .. } => {
                 let result = is_healthy
                     .then_some(())
                     .ok_or_else(|| ProbeError::Service("status 503".into()));

@@ -7,7 +7,7 @@ use model::{
     fleet::{
         Assignment, Checkpoints, Declaration, Enrolment, Fleet, Mutation, Reply, SUPPORTED_LEVEL,
     },
-    host::{Answer, Event, Host, Ledger},
+    host::{Answer, Event, HostMachine, Ledger},
 };
 
 use super::{Keeper, MAX_INSTANCES, Origin, SimEvent, World, jobs::JobAgent};
@@ -109,7 +109,7 @@ pub(crate) struct Agent {
 
 /// A host machine.
 pub(crate) struct Machine {
-    pub(crate) host: Host,
+    pub(crate) host: HostMachine,
     /// The time of its queued deadline event.
     pub(super) wake_at: Option<SimTime>,
     /// Events that arrived while the agent was stalled.
@@ -176,7 +176,10 @@ impl World {
         }
         let machines = (0..self.services.len())
             .map(|service| Machine {
-                host: Host::new(self.setup(host, service), node.disks[service].ledger.clone()),
+                host: HostMachine::new(
+                    self.setup(host, service),
+                    node.disks[service].ledger.clone(),
+                ),
                 wake_at: None,
                 waiting: Vec::new(),
             })

@@ -96,7 +96,7 @@ impl World {
             Effect::KeepRunning { ticket, fence, auto_restart: keep } => {
                 self.keep_running(caller, instances, ticket, fence, keep);
             }
-            Effect::Probe { ticket } => self.probe(caller, instances, ticket),
+            Effect::Probe { ticket, .. } => self.probe(caller, instances, ticket),
             Effect::Migrate { ticket, fence, release, step } => {
                 self.migrate(caller, ticket, fence, &release, step);
             }

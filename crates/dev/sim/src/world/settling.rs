@@ -1,6 +1,7 @@
 //! After the faults end, an operator resolves the holds, and the fleet must settle.
 
 use model::{
+    Policy,
     fleet::{
         Availability, Halt, HaltedPhase, MigrationState, PhaseKind, Request, RolloutPhase, Service,
         Verdict,
@@ -100,6 +101,11 @@ impl World {
                         && rollout.downtime.irreversible
                         && matches!(why, Halt::Setback { .. })
                     {
+                        // The halt's message advises this for a service that cannot run twice.
+                        if self.scenario.service(number).singleton && service.policy.beside {
+                            let policy = Policy { beside: false, ..service.policy.clone() };
+                            requests.push(Request::SetPolicy { policy });
+                        }
                         requests.push(Request::Resume);
                     }
                 }

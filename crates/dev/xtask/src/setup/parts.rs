@@ -14,7 +14,7 @@ pub(super) struct Part {
     pub(super) check_command: &'static [&'static str],
 }
 
-pub(super) const PARTS: [Part; 13] = [
+pub(super) const PARTS: [Part; 14] = [
     Part {
         name: "scripts",
         about: "ShellCheck, Flake8 and mypy, for the scripts",
@@ -203,6 +203,8 @@ pub(super) const PARTS: [Part; 13] = [
             "postgresql",
             "redis-tools",
             "restic",
+            "gunicorn",
+            "python3-httpbin",
         ],
         programs: &[
             "buildah",
@@ -232,9 +234,10 @@ pub(super) const PARTS: [Part; 13] = [
             "/usr/bin/sudo",
             "/usr/bin/dbus-daemon",
             "/usr/bin/grub-editenv",
+            "/usr/bin/gunicorn",
             SSHD,
         ],
-        check_command: &["/usr/bin/python3", "-c", "import psycopg2"],
+        check_command: &["/usr/bin/python3", "-c", "import httpbin, psycopg2"],
     },
     Part {
         name: "package",
@@ -282,6 +285,13 @@ pub(super) const PARTS: [Part; 13] = [
         about: "qemu and mmdebstrap, for a virtual Debian host (`cargo verify --only guest`)",
         packages: &["qemu-system-x86", "mmdebstrap", "e2fsprogs", "binutils", "curl"],
         programs: &["qemu-system-x86_64", "mmdebstrap", "/usr/sbin/mkfs.ext4", "strip", "curl"],
+        check_command: &[],
+    },
+    Part {
+        name: "terraform",
+        about: "the AWS CLI and jq, for the tests of try-on-aws.sh (`cargo xtask terraform`)",
+        packages: &["awscli", "jq"],
+        programs: &["aws", "jq"],
         check_command: &[],
     },
 ];

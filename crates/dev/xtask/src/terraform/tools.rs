@@ -113,6 +113,8 @@ fn isolated_command(program: &Path) -> Command {
             command.env_remove(name);
         }
     }
+    // A test whose mock does not apply gets the real provider, which would look for credentials.
+    command.env("AWS_EC2_METADATA_DISABLED", "true");
     // Disable the update check.
     command.env("CHECKPOINT_DISABLE", "1").env("TF_IN_AUTOMATION", "1").stdin(Stdio::null());
     command

@@ -22,7 +22,7 @@ pub(crate) const CLUSTER: &str = "tests/cluster";
 const START_BINARIES: [&str; 2] = ["bench", "tests"];
 
 /// A compiled test program.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Program {
     /// The name of the crate's folder, followed by the target's name if that differs: `model`,
     /// `tests/cluster`.

@@ -91,8 +91,8 @@ impl Changes {
         self.crates.values().any(|folder| path.starts_with(folder))
     }
 
-    /// Whether `--quick` runs a test, because its crate has changed. The cluster tests take minutes
-    /// in total, so they run only if their own module has changed.
+    /// Whether a test is selected because its crate has changed. The cluster tests take minutes in
+    /// total, so they are selected only if their own module has changed.
     pub(crate) fn selects(&self, test: &Test) -> bool {
         if test.program.name != CLUSTER {
             let folder = test.program.folder.strip_prefix(&self.root);

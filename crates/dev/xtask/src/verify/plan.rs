@@ -11,8 +11,6 @@ use super::{
 
 /// How long after the time limit a landing's own share may end.
 const SHARE_OVERTIME: Duration = Duration::from_mins(25);
-/// The least time that a landing takes on two cores before its first slow step.
-pub(super) const BEFORE_SLOW_STEPS: Duration = Duration::from_mins(30);
 
 pub(super) fn by_name(names: &[String]) -> Result<Vec<&'static Step>> {
     if let Some(name) = names.iter().find(|name| !STEPS.iter().any(|step| step.name == *name)) {
@@ -58,7 +56,7 @@ pub(super) fn is_required(step: &Step, tier: &Tier) -> bool {
         (When::Quick | When::Default, _) | (_, Tier::All) | (When::Landing, Tier::Landing(..)) => {
             true
         }
-        (When::Slow { share, .. }, Tier::Landing(own, _)) => share == own.0,
+        (When::Slow { share, .. }, Tier::Landing(own, _)) => share == Some(own.0),
         (_, Tier::Default) => false,
     }
 }
@@ -100,11 +98,12 @@ mod tests {
         let mut covered = BTreeSet::from(in_script);
         for share in Share::all() {
             let steps = names(of_tier(&landing(share, &[])));
-            for step in names(of_tier(&Tier::Default)).into_iter().chain(["upgrade"]) {
+            for step in names(of_tier(&Tier::Default)).into_iter().chain(["aws-rollout"]) {
                 assert_eq!(steps.contains(&step), !in_script.contains(&step), "{step} in {share}");
             }
             covered.extend(steps);
         }
+        assert!(covered.insert("lab-frameworks"), "it runs only for changed files");
         assert_eq!(covered, names(of_tier(&Tier::All)).into_iter().collect());
         assert!(!covered.contains("old-releases"));
     }
@@ -132,6 +131,18 @@ mod tests {
         );
         assert_eq!(started_after(60), required);
         assert_eq!([&started_after(85)[..], &["stress", "macos"]].concat(), required);
+    }
+
+    #[test]
+    fn step_without_a_share_gets_no_overtime() {
+        let limit = Duration::from_mins(55);
+        for share in Share::all() {
+            let tier = landing(share, &["crates/cli/src/commands/init.rs"]);
+            let steps = of_tier(&tier);
+            let step = steps.iter().find(|step| step.name == "lab-frameworks").unwrap();
+            assert!(has_time(step, &tier, Duration::from_mins(30), limit));
+            assert!(!has_time(step, &tier, Duration::from_mins(50), limit));
+        }
     }
 
     #[test]

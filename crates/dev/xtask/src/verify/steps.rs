@@ -24,12 +24,13 @@ pub(super) struct Step {
 pub(super) enum When {
     Quick,
     Default,
-    /// Every CI run (`--landing`). The step needs tools besides Rust.
+    /// Every CI run (`--landing`). The step needs tools besides Rust, or much memory.
     Landing,
     /// The slow steps are split into numbered shares. CI runs this step if the commit's hash
     /// selects its `share`, or if a changed file matches `paths`.
     Slow {
-        share: u8,
+        /// Without a share, the step never makes a landing exceed its time limit.
+        share: Option<u8>,
         /// The expected time on two cores, with the step's own builds.
         minutes: u64,
         /// A file matches if its path contains one of these.
@@ -109,16 +110,33 @@ pub(super) const STEPS: &[Step] = &[
         run: |shell, _| sim::check(shell),
     },
     Step {
+        name: "aws-rollout",
+        about: "the AWS build: its lints, and a rollout by tags behind a target group",
+        when: When::Landing,
+        run: aws::check_rollout,
+    },
+    Step {
         name: "upgrade",
         about: "fleets with agents of the last release; needs git history",
-        when: When::Landing,
+        when: When::Slow {
+            share: Some(7),
+            minutes: 8,
+            paths: &[
+                "proto/",
+                "crates/model/src/fleet/",
+                "crates/raft/",
+                "crates/supervisor/",
+                "crates/agent/src/grpc/",
+                "compatibility",
+            ],
+        },
         run: |shell, run| testing::check(shell, run, Group::LastRelease),
     },
     Step {
         name: "stress",
         about: "fleets under overload and random faults",
         when: When::Slow {
-            share: 1,
+            share: Some(1),
             minutes: 7,
             paths: &[
                 "crates/raft/",
@@ -135,7 +153,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "macos",
         about: "a type check of the command line for macOS",
         when: When::Slow {
-            share: 1,
+            share: Some(1),
             minutes: 5,
             paths: &["macos", "Cargo.lock", "dirstore", "nixstore"],
         },
@@ -145,7 +163,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "mutants",
         about: "the simulator finds every planted bug, and never two clusters",
         when: When::Slow {
-            share: 2,
+            share: Some(2),
             minutes: 6,
             paths: &["crates/model/", "crates/dev/sim/", "xtask/src/mutants"],
         },
@@ -154,14 +172,14 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "nix",
         about: "Nix stores, keys and caches, and the NixOS modules",
-        when: When::Slow { share: 2, minutes: 3, paths: &["nix", "crates/host/tests/real/"] },
+        when: When::Slow { share: Some(2), minutes: 3, paths: &["nix", "crates/host/tests/real/"] },
         run: nix::check,
     },
     Step {
         name: "proxies",
         about: "rollouts behind HAProxy, Caddy and nginx",
         when: When::Slow {
-            share: 3,
+            share: Some(3),
             minutes: 3,
             paths: &[
                 "proxies",
@@ -178,7 +196,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "databases",
         about: "migrations and backups on PostgreSQL, with Django and Rails",
         when: When::Slow {
-            share: 3,
+            share: Some(3),
             minutes: 5,
             paths: &["database", "migrat", "rails", "django", "rename-a-column"],
         },
@@ -187,26 +205,30 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "images",
         about: "container images with runc, skopeo, umoci and a registry",
-        when: When::Slow { share: 3, minutes: 3, paths: &["image", "container"] },
+        when: When::Slow { share: Some(3), minutes: 3, paths: &["image", "container"] },
         run: images::check,
     },
     Step {
         name: "conformance",
         about: "fakeaws compared with moto",
-        when: When::Slow { share: 4, minutes: 2, paths: &["crates/dev/fakeaws/", "conformance"] },
+        when: When::Slow {
+            share: Some(4),
+            minutes: 2,
+            paths: &["crates/dev/fakeaws/", "conformance"],
+        },
         run: |shell, _| conformance::check(shell),
     },
     Step {
         name: "terraform",
         about: "the Terraform modules, tested and applied to moto",
-        when: When::Slow { share: 4, minutes: 5, paths: &["terraform"] },
+        when: When::Slow { share: Some(4), minutes: 5, paths: &["terraform"] },
         run: |shell, _| terraform::check(shell),
     },
     Step {
         name: "monitoring",
         about: "metrics and alerts in Prometheus, the web page in Chromium",
         when: When::Slow {
-            share: 4,
+            share: Some(4),
             minutes: 3,
             paths: &["crates/ui/", "metrics", "monitoring", "alarms", "alerting"],
         },
@@ -216,13 +238,17 @@ pub(super) const STEPS: &[Step] = &[
         name: "lab-setup",
         about: "`setup`, HTTPS and host management, on hosts with sshd and systemd",
         when: When::Slow {
-            share: 5,
+            share: Some(5),
             minutes: 16,
             paths: &[
                 "provision",
                 "src/images/",
                 "src/container",
                 "commands/setup",
+                "commands/data",
+                "commands/recover",
+                "public/data/",
+                "src/transfer",
                 "shared/session",
                 "commands/hosts",
                 "commands/people",
@@ -236,10 +262,20 @@ pub(super) const STEPS: &[Step] = &[
         run: |shell, run| lab::check(shell, run, Area::Setup),
     },
     Step {
+        name: "lab-frameworks",
+        about: "new Django, FastAPI, Express, Next.js and Rails projects, and Docker's engine",
+        when: When::Slow {
+            share: None,
+            minutes: 12,
+            paths: &["commands/init", "adapters/probe/", "provision/src/plan", "frameworks"],
+        },
+        run: |shell, run| lab::check(shell, run, Area::Frameworks),
+    },
+    Step {
         name: "lab-system",
         about: "system releases, on hosts that reboot",
         when: When::Slow {
-            share: 6,
+            share: Some(6),
             minutes: 8,
             paths: &[
                 "/system/",
@@ -254,10 +290,10 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "aws",
-        about: "the AWS clients and agents on fakeaws, and their lints",
+        about: "the AWS clients and agents on fakeaws",
         when: When::Slow {
-            share: 7,
-            minutes: 20,
+            share: Some(7),
+            minutes: 4,
             paths: &["aws", "Cargo.lock", "crates/agent/src/adapters/", "crates/cli/src/identity/"],
         },
         run: aws::check,
@@ -266,8 +302,8 @@ pub(super) const STEPS: &[Step] = &[
         name: "lab-aws",
         about: "fleets of separate hosts with Nix and fakeaws",
         when: When::Slow {
-            share: 8,
-            minutes: 35,
+            share: Some(8),
+            minutes: 28,
             paths: &[
                 "adapters/aws/",
                 "crates/dev/fakeaws/",
@@ -309,6 +345,12 @@ pub(super) const STEPS: &[Step] = &[
         when: When::OnRequest,
         run: |shell, _| boot::check_guest(shell),
     },
+    Step {
+        name: "debian-testing",
+        about: "the tutorial and the Nix store on Debian testing, with a real S3 server",
+        when: When::OnRequest,
+        run: lab::debian_testing::check,
+    },
 ];
 
 impl When {
@@ -318,7 +360,8 @@ impl When {
             Self::Quick => "--quick".to_owned(),
             Self::Default => "default".to_owned(),
             Self::Landing => "--landing".to_owned(),
-            Self::Slow { share, .. } => format!("share {share}"),
+            Self::Slow { share: Some(share), .. } => format!("share {share}"),
+            Self::Slow { share: None, .. } => "--all".to_owned(),
             Self::OnRequest => "--only".to_owned(),
         }
     }
@@ -326,7 +369,7 @@ impl When {
 
 impl Step {
     pub(super) fn needs_aws(&self) -> bool {
-        matches!(self.name, "aws" | "lab-aws")
+        matches!(self.name, "aws-rollout" | "aws" | "lab-aws")
     }
 
     /// Installs what the step needs besides Rust.
@@ -339,7 +382,9 @@ impl Step {
             "images" => images::prepare(),
             "monitoring" => monitoring::prepare(shell).map(drop),
             "conformance" => conformance::prepare(shell),
-            "lab-setup" | "lab-system" | "lab-aws" => lab::prepare(),
+            "lab-setup" | "lab-frameworks" | "lab-system" | "lab-aws" | "debian-testing" => {
+                lab::prepare()
+            }
             "terraform" => terraform::prepare(shell),
             "boot" | "guest" => boot::prepare(self.name),
             "package" => package::prepare(),

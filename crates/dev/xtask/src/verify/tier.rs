@@ -17,8 +17,8 @@ pub(crate) enum Tier {
     Quick(Changes),
     /// The steps that need only Rust, without the slow ones.
     Default,
-    /// CI's steps after `cargo test`. They include one share of the slow steps, and the slow steps
-    /// that the changed files affect.
+    /// CI's steps after `cargo test`. They include one share of the slow steps and of the extended
+    /// tests, and those that the changed files affect.
     Landing(Share, Changes),
     All,
 }
@@ -37,6 +37,11 @@ impl Share {
     fn of_commit(commit: &str) -> Result<Self> {
         let byte = commit.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
         Ok(Self(byte.with_context(|| format!("{commit:?} is not a commit"))? % SHARE_COUNT + 1))
+    }
+
+    /// Whether the item at `index` of a list belongs to this share.
+    pub(crate) fn has(self, index: usize) -> bool {
+        index % usize::from(SHARE_COUNT) + 1 == usize::from(self.0)
     }
 
     #[cfg(test)]
@@ -63,6 +68,13 @@ impl fmt::Display for Share {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_index_belongs_to_one_share() {
+        for index in 0..20 {
+            assert_eq!(Share::all().filter(|share| share.has(index)).count(), 1, "{index}");
+        }
+    }
 
     #[test]
     fn commits_are_distributed_evenly_over_shares() {

@@ -1,28 +1,29 @@
-//! Performs one effect and returns the resulting event. The host machine makes all decisions except
-//! one: whether a start can reuse the result of [`PreVerification`](super::PreVerification).
+//! Performs one effect of the host machine, and returns the resulting event.
+//!
+//! This is where the work under both locks reaches the outside: the balancer, the release store,
+//! the keeper and the probe. The host machine makes all decisions except one: whether a start can
+//! reuse the result of [`PreVerification`](super::PreVerification).
 
 use std::{sync::atomic::Ordering, time::Duration};
 
 use model::{
     Fence, Release, ReleaseId,
-    host::{Denied, Effect, Event, ObservedFault, ProbeError, Ticket},
+    host::{Denied, Effect, Event, ObservedFault, Ticket},
 };
 use ports::{
-    Fault, ProbeSpec,
+    Fault,
     fault::Chain,
-    supervisor::{Observation, Process, Readiness, SupervisorError},
+    supervisor::{Observation, SupervisorError},
 };
 use tokio::time::timeout;
 
-use super::{convert, launch::Purpose, world::World};
-use crate::{checks::open_ports, clock};
+use super::{convert, launch::LaunchPurpose, world::World};
+use crate::clock;
 
 /// Timeout for one call to the balancer, including its retries.
 const BALANCER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for one call to the keeper, in addition to the grace period of a stop.
 const KEEPER_TIMEOUT: Duration = Duration::from_secs(15);
-/// Timeout for finding out where a service listens, which delays the result of a failed probe.
-const LISTENERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for one attempt to stage a release.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -95,7 +96,7 @@ impl World {
             }
             Effect::VerifyAndStart { ticket, fence, release } => Event::Started {
                 ticket,
-                result: self.launch(fence, &release, Purpose::Serve).await,
+                result: self.launch(fence, &release, LaunchPurpose::Serve).await,
             },
             Effect::KeepRunning { ticket, fence, auto_restart: keep } => {
                 let result = self
@@ -106,10 +107,12 @@ impl World {
                     result: result.map(drop).map_err(|error| convert::denied(&error)),
                 }
             }
-            Effect::Probe { ticket } => Event::Probed { ticket, result: self.probe().await },
+            Effect::Probe { ticket, is_new_release } => {
+                Event::Probed { ticket, result: self.probe(is_new_release).await }
+            }
             Effect::Migrate { ticket, fence, release, step } => Event::MigrateCalled {
                 ticket,
-                result: self.launch(fence, &release, Purpose::Task(step)).await,
+                result: self.launch(fence, &release, LaunchPurpose::Task(step)).await,
             },
             Effect::StopMigration { ticket, fence, grace } => {
                 let result =
@@ -148,8 +151,8 @@ impl World {
     /// be drained and readmitted (promise P9).
     async fn stage_with_preflight(&self, release: &Release) -> Result<(), Fault> {
         if release.is_uploaded() {
-            // Stage an upload first. Until then, it is lost if the agent restarts or the upload
-            // expires (promise P11).
+            // An uploaded release is staged before the check. Until it is staged, it is lost if the
+            // agent restarts or the upload expires (promise P11).
             self.stage(release).await?;
             return self.check_balancer().await;
         }
@@ -188,8 +191,8 @@ impl World {
         self.staging.end();
         result?;
         self.prepare_staged(release).await?;
-        // Share the assets here too: during a change, the host reports a release as staged without
-        // a prestart check.
+        // The prestart check shares a release's static assets. They are shared here too, because
+        // during a change the host reports a release as staged without that check.
         self.share_assets(None).await;
         Ok(())
     }
@@ -220,6 +223,7 @@ impl World {
         let Some((balancer, target)) = &self.balancer else {
             return Err(convert::fault(&no_balancer()));
         };
+        self.pass_domain_to_responder();
         let joined =
             with_timeout(timeout_of(&**balancer), "join the balancer", balancer.join(target)).await;
         joined.map_err(|error| convert::fault(&error))
@@ -235,95 +239,14 @@ impl World {
         result.map_err(|error| convert::fault(&error))
     }
 
-    /// Health requires readiness: a service that notifies is not probed until it has reported
-    /// ready.
-    async fn probe(&self) -> Result<(), ProbeError> {
-        let observation = match self.notifies() || self.definitions.checks_differ() {
-            true => Some(self.call_keeper(Duration::ZERO, self.supervisor.observe()).await),
-            false => None,
-        };
-        let observation = observation
-            .transpose()
-            .map_err(|error| ProbeError::NotRun(Chain(&error).to_string()))?;
-        let observation =
-            observation.as_ref().map(|observation| observation.side(self.context.side));
-
-        let running = observation
-            .and_then(|observation| self.definitions.running(observation, &self.selected))
-            .or_else(|| self.definitions.front());
-        let readiness = running
-            .as_ref()
-            .and_then(|(_, definition)| definition.readiness)
-            .unwrap_or(self.readiness);
-        let prober = self.prober_of(running.as_ref()).map_err(ProbeError::NotRun)?;
-        if let Some(observation) = observation
-            && readiness == Readiness::Notify
-        {
-            self.report_readiness(observation, prober.as_ref().map(|(_, spec)| spec)).await;
-            let masked = |status: &str| self.mask().excerpt(status);
-            if self.selected.is_all() {
-                convert::readiness(&observation.process, masked)?;
-            } else {
-                self.selected
-                    .of(observation.processes())
-                    .try_for_each(|(_, process)| convert::readiness(process, masked))?;
-            }
-        }
-
-        let Some((prober, spec)) = &prober else { return Ok(()) };
-        self.check_foreign_listeners()?;
-        let Err(failure) = prober.probe(spec, self.address).await else { return Ok(()) };
-        let mut error = convert::probe_error(failure, &self.mask());
-        if let ProbeError::Service(why) | ProbeError::TimedOut(why) | ProbeError::Unreachable(why) =
-            &mut error
-            && running.is_some_and(|(release, _)| release.id.is_image())
-            && let Ok(Some(mismatch)) = timeout(LISTENERS_TIMEOUT, self.listens_elsewhere()).await
-        {
-            *why = format!("{why}; {mismatch}");
-        }
-        Err(error)
-    }
-
-    /// Describes the first selected instance that listens, but not at its own address.
-    async fn listens_elsewhere(&self) -> Option<String> {
-        let observation = self.supervisor.observe().await.ok()?;
-        let processes = self.selected.of(observation.side(self.context.side).processes());
-        let instances: Vec<_> = processes
-            .filter_map(|(number, process)| match process {
-                Process::Running { pid, .. } => Some((*pid, *self.context.addresses.get(number)?)),
-                Process::Stopped | Process::Exited { .. } => None,
-            })
-            .collect();
-        let find = move || {
-            instances.into_iter().find_map(|(pid, at)| open_ports::listens_elsewhere(pid, at))
-        };
-        tokio::task::spawn_blocking(find).await.ok()?
-    }
-
-    /// Sends each instance's readiness to the check responder, which cannot see `READY=1`
-    /// notifications itself.
-    async fn report_readiness(&self, observation: &Observation, probe: Option<&ProbeSpec>) {
-        let Some(responder) = &self.responder else { return };
-        let probe_reports = probe.is_some_and(crate::responder::is_agent_probe);
-        for (number, process) in self.selected.of(observation.processes()) {
-            let port = crate::instances::address_of(self.address, number).port();
-            match convert::readiness(process, str::to_owned) {
-                Err(ProbeError::Service(_)) => {
-                    responder.report_probe(port, Some("it has not sent READY=1".into())).await;
-                }
-                Ok(()) if !probe_reports => responder.report_probe(port, None).await,
-                Ok(()) | Err(_) => (),
-            }
-        }
-    }
-
+    /// Verifies the release, and asks the keeper to start its service or its migration.
     async fn launch(
         &self,
         fence: Fence,
         release: &Release,
-        purpose: Purpose<'_>,
+        purpose: LaunchPurpose<'_>,
     ) -> Result<Observation, Denied> {
-        let migrate = matches!(purpose, Purpose::Task(_));
+        let migrate = matches!(purpose, LaunchPurpose::Task(_));
         let verified = async {
             let root = if migrate {
                 None
@@ -370,7 +293,7 @@ impl World {
             with_timeout(STAGE_TIMEOUT, "verify the release", self.store.verify(&release.id)).await;
         let root = root.map_err(|error| Denied::Fault(convert::fault(&error)))?;
         let launch = self
-            .prepare_launch(fence, release, root, Purpose::Serve)
+            .prepare_launch(fence, release, root, LaunchPurpose::Serve)
             .await
             .map_err(|fault| Denied::Fault(convert::fault(&fault)))?;
         observed(self.call_keeper(Duration::ZERO, self.supervisor.rescue(&launch)).await)

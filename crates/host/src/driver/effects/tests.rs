@@ -14,6 +14,9 @@ use ports::{
 };
 use supervisor::cgroup::CgroupError;
 
+use model::host::ProbeError;
+use ports::supervisor::Readiness;
+
 use super::*;
 use crate::driver::{SideContext, StagingProgress};
 
@@ -58,7 +61,7 @@ async fn start(world: &World) {
         secrets: None,
     };
     let launch = world
-        .prepare_launch(fence, &release, "/a".into(), crate::driver::Purpose::Serve)
+        .prepare_launch(fence, &release, "/a".into(), crate::driver::LaunchPurpose::Serve)
         .await
         .unwrap();
     world.supervisor.start(&launch).await.unwrap();
@@ -72,18 +75,18 @@ async fn a_service_is_not_healthy_before_it_reports_ready() {
     prober.pass(world.address);
     start(&world).await;
     assert_eq!(
-        world.probe().await,
+        world.probe(false).await,
         Err(ProbeError::Service("the service has not sent READY=1 yet".to_owned()))
     );
     supervisor.notify(false, Some("reading 3 files"));
     let expected = "the service has not sent READY=1 yet (STATUS: reading 3 files)";
-    assert_eq!(world.probe().await, Err(ProbeError::Service(expected.to_owned())));
+    assert_eq!(world.probe(false).await, Err(ProbeError::Service(expected.to_owned())));
     assert_eq!(prober.calls(), [], "it is probed only once it is ready");
     supervisor.notify(true, None);
-    assert_eq!(world.probe().await, Ok(()));
+    assert_eq!(world.probe(false).await, Ok(()));
     prober.fail(world.address, "503");
     assert_eq!(
-        world.probe().await,
+        world.probe(false).await,
         Err(ProbeError::Service("503".to_owned())),
         "a ready service must also pass its probe"
     );
@@ -95,7 +98,7 @@ async fn without_a_probe_readiness_or_a_running_process_is_enough() {
     assert!(notifying.is_probed(), "a running process is not enough");
     start(&notifying).await;
     supervisor.notify(true, None);
-    assert_eq!(notifying.probe().await, Ok(()));
+    assert_eq!(notifying.probe(false).await, Ok(()));
     assert!(!world(Readiness::Up, None).0.is_probed());
 }
 
@@ -105,11 +108,11 @@ async fn unresponsive_keeper_differs_from_unready_service() {
     start(&world).await;
     supervisor.notify(true, None);
     supervisor.fail(1);
-    let Err(ProbeError::NotRun(why)) = world.probe().await else {
+    let Err(ProbeError::NotRun(why)) = world.probe(false).await else {
         panic!("the service was blamed")
     };
     assert!(why.contains("scripted failure"), "{why}");
-    assert_eq!(world.probe().await, Ok(()));
+    assert_eq!(world.probe(false).await, Ok(()));
 }
 
 #[test]
@@ -225,11 +228,11 @@ async fn a_status_and_the_output_of_a_probe_are_masked() {
     start(&world).await;
     supervisor.notify(false, Some("with made-up-token"));
     assert!(
-        matches!(world.probe().await, Err(ProbeError::Service(message)) if message.ends_with("with [secret])"))
+        matches!(world.probe(false).await, Err(ProbeError::Service(message)) if message.ends_with("with [secret])"))
     );
     supervisor.notify(true, None);
     prober.fail(world.address, format!("{} made-up-token made-up", "x".repeat(200)));
     assert!(
-        matches!(world.probe().await, Err(ProbeError::Service(message)) if message.ends_with(" [secret] [secret]"))
+        matches!(world.probe(false).await, Err(ProbeError::Service(message)) if message.ends_with(" [secret] [secret]"))
     );
 }

@@ -114,6 +114,9 @@ impl Fleet {
                 // Older voters do not read them.
                 service_holdings.checkpoint.summary.safeguards = Safeguards::default();
             }
+            if context.level < since::STARTED_CONTRACTS {
+                service_holdings.checkpoint.summary.safeguards.started_contract = None;
+            }
             if context.service.rollouts().is_empty() {
                 context.adopt_holdings(host, &service_holdings);
             }

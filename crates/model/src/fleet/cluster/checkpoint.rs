@@ -12,7 +12,7 @@ use crate::{
     Fence, HostId, Incarnation, JobName, Policy, Release, ReleaseId, Revision, ServiceName,
     fleet::{
         Assignment, ChannelState, DataHost, DataReceipt, Edits, Fleet, Floor, Freeze, JobLinks,
-        Milestone, Operator, Service, since,
+        MigrationState, Milestone, Operator, Service, since,
     },
     host::{Ledger, Phase},
     policy::MigratePer,
@@ -85,6 +85,10 @@ pub struct Safeguards {
     pub data_host: Option<DataHost>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_receipt: Option<DataReceipt>,
+    /// The release of a contract that has started and not succeeded, unless it is the last
+    /// completed one. Recorded from fleet level 8 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_contract: Option<Release>,
 }
 
 /// A summary as a host saves it.
@@ -132,6 +136,15 @@ impl Fleet {
         }
 
         summary.safeguards.level = self.level;
+        if self.level >= since::STARTED_CONTRACTS {
+            let started =
+                service.contract().filter(|contract| contract.state != MigrationState::Never);
+            let last = service.last_completed().map(|release| &release.id);
+            summary.safeguards.started_contract = started
+                .map(|contract| &contract.release)
+                .filter(|release| Some(&release.id) != last)
+                .cloned();
+        }
         self.freeze.checkpoint(&mut summary);
         // No host vouches for the owner of a removed partner, so an adoption must not link it.
         summary.partners.retain(|name| {

@@ -2,6 +2,12 @@
 //! them (fleet level 6).
 //!
 //! The newer disk does not win by itself, because a compromised host could then choose releases.
+//!
+//! Limits:
+//! - The fleet follows its log until the host with the newer disk has joined.
+//! - There is no choice after `cluster recover --from`, which chooses the backup, or if the host
+//!   returns after 16 more changes of the service.
+//! - "Recoveries" in `docs/simulation.md` has the limits of all promises after a loss.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -94,6 +100,7 @@ impl Summary {
             safeguards,
         } = self;
         let Safeguards {
+            started_contract: _,
             level: _,
             milestone: _,
             freeze,

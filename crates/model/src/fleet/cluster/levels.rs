@@ -15,7 +15,7 @@ use crate::{
 
 /// The highest fleet level that this release supports. Increment it in each release that changes
 /// `apply`.
-pub const SUPPORTED_LEVEL: u32 = 7;
+pub const SUPPORTED_LEVEL: u32 = 8;
 /// The level of release 0.3.0.
 pub const LEVEL_3: u32 = 3;
 
@@ -28,6 +28,8 @@ pub const LEVEL_5: u32 = 5;
 pub const LEVEL_6: u32 = 6;
 /// The level of release 0.7.0.
 pub const LEVEL_7: u32 = 7;
+/// The level of release 0.8.0.
+pub const LEVEL_8: u32 = 8;
 
 /// The fleet level is higher than this build supports.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

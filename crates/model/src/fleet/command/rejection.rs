@@ -6,8 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApplicationName, ClusterId, HostId, ReleaseId, RolloutId, ServiceName, fleet::Obstacle,
-    key::KeyId,
+    ApplicationName, ClusterId, HostId, ReleaseId, RolloutId, ServiceName, advice::RemoveHost,
+    fleet::Obstacle, key::KeyId,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -146,9 +146,7 @@ pub enum Rejection {
     ManifestIgnored { rollout: RolloutId },
     #[error("{release} is not quarantined")]
     NotQuarantined { release: ReleaseId },
-    #[error(
-        "{release} is the current release or is being rolled out; use `deployinator rollback --quarantine --service {service} --reason WHY`"
-    )]
+    #[error("{release} is the current release or is being rolled out")]
     ReleaseInUse { release: ReleaseId, service: ServiceName },
     #[error("{rollout} deploys no new release; abort it, and then roll back")]
     NoNewRelease { rollout: RolloutId },
@@ -167,7 +165,8 @@ pub enum Rejection {
     )]
     DrainedBelowFloor { host: HostId },
     #[error(
-        "{host} would start a release that the database has outgrown; wait for its agent, or use `deployinator hosts remove {host} --reason WHY`"
+        "{host} would start a release that the database has outgrown; wait for its agent, or use `{}`",
+        RemoveHost(host.as_str())
     )]
     AdmittedBelowFloor { host: HostId },
     #[error("{host} holds no slot")]

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, HostId, ReleaseId, RolloutId, ServiceName,
+    advice::RemoveHost,
     fleet::{Rejection, Restore, stored_text::rejection_text},
 };
 
@@ -60,8 +61,8 @@ pub enum Refusal {
     NotAllowed(String),
     /// The host has a key already.
     #[error(
-        "the fleet knows {host} by another key; if it lost its state directory, let it rejoin: \
-         `deployinator hosts remove {host} --reason WHY`"
+        "the fleet knows {host} by another key; if it lost its state directory, let it rejoin: `{}`",
+        RemoveHost(host.as_str())
     )]
     SecondKey { host: HostId },
     #[error("no host declares service {service}; declared are: {}", list(.declared))]

@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Advance, Availability, Change, HostService, MigrationState, Part, PartState, Purpose,
-        Refusal, Rejection, Rollout, RolloutPhase, Service, context::ServiceContext, since,
+        Advance, Availability, HostService, MigrationState, Part, PartState, Purpose, Refusal,
+        Rejection, Rollout, RolloutPhase, Service, UpgradeLock, View, context::ServiceContext,
+        since,
     },
 };
 
@@ -24,9 +25,19 @@ pub struct Downtime {
     /// A migration without `[schema]` was granted during the downtime, so only an operator may
     /// roll back.
     pub irreversible: bool,
+    /// The earlier push that needs the downtime. This release probably has its migration too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited_from: Option<RolloutId>,
 }
 
-impl Change {
+impl Downtime {
+    /// Whether this push or an earlier one asked for the downtime, rather than a policy.
+    pub(in crate::fleet) fn is_from_push(self) -> bool {
+        self.forced || self.inherited_from.is_some()
+    }
+}
+
+impl UpgradeLock {
     /// Whether this change only stops the service, as during a downtime.
     pub(in crate::fleet) fn is_stop(&self) -> bool {
         self.purpose == Purpose::Converge && self.to.is_none()
@@ -92,7 +103,11 @@ impl Service {
     /// The slot limit for a host that returns to the completed release outside a rollout. There is
     /// no limit for hosts that a downtime has stopped, so they all start together, even if a
     /// drained host holds the only slot.
-    pub(crate) fn converge_slots(&self, host_service: &HostService, max_unavailable: u32) -> u32 {
+    pub(crate) fn converge_lock_limit(
+        &self,
+        host_service: &HostService,
+        max_unavailable: u32,
+    ) -> u32 {
         let newest = self.rollouts().values().next_back().map(AsRef::as_ref);
         let had_downtime = self.active().into_iter().chain(newest).any(|it| it.downtime.requested);
         if had_downtime && host_service.current.is_none() { u32::MAX } else { max_unavailable }
@@ -103,6 +118,36 @@ impl Service {
     pub(crate) fn awaits_verdict(&self, release: &Release) -> bool {
         self.migrations().get(&release.id).is_some_and(|it| {
             matches!(it.fleet, MigrationState::Failed { .. } | MigrationState::Unknown { .. })
+        })
+    }
+}
+
+impl View<'_> {
+    /// The push whose `--downtime` a new push to `service` must take over, because its migration
+    /// has yet to run.
+    pub(in crate::fleet) fn pending_downtime(&self, service: &Service) -> Option<RolloutId> {
+        let is_pending = |it: &&Rollout| {
+            let Some(target) = &it.target else { return false };
+            // After a failure in the downtime, the next push finds the hosts stopped.
+            let has_failed = it.downtime.stopped && service.awaits_verdict(target);
+            it.downtime.is_from_push()
+                && service.will_migrate(target)
+                && !has_failed
+                && !self.is_downtime_obsolete(it)
+        };
+        // A new push always replaces the queued one, so that one's migration never runs.
+        match service.next().filter(is_pending) {
+            Some(next) => next.downtime.inherited_from.or(Some(next.id)),
+            None => service.active().filter(is_pending).map(|active| active.id),
+        }
+    }
+
+    /// Whether the push from which the rollout inherited its downtime has migrated after all.
+    fn is_downtime_obsolete(&self, rollout: &Rollout) -> bool {
+        let Some(earlier) = rollout.downtime.inherited_from else { return false };
+        self.database_services().any(|(_, service)| {
+            let target = service.rollouts().get(&earlier).and_then(|it| it.target.as_ref());
+            target.is_some_and(|target| !service.will_migrate(target))
         })
     }
 }
@@ -149,7 +194,7 @@ impl ServiceContext<'_> {
         self.rollout_mut(id)?.downtime.stopped = true;
         // All hosts will stop, so the fleet is no longer mixed.
         self.service.rollouts.end_mixed();
-        self.record_slot(host, Purpose::Converge, None)?;
+        self.record_upgrade_lock(host, Purpose::Converge, None)?;
         self.revoke_over_budget();
         Ok(())
     }
@@ -194,13 +239,28 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Cancels a downtime that only the policy asked for, if the migration has succeeded since the
-    /// push.
+    /// Cancels a downtime that the push itself did not ask for, if the migration that needed it has
+    /// succeeded since the push.
     pub(in crate::fleet) fn review_downtime(&mut self, id: RolloutId) {
-        let target = self.rollout(id).ok().and_then(|it| it.target.as_ref());
-        let will_migrate = target.is_some_and(|target| self.service.will_migrate(target));
-        if let Ok(Rollout { downtime, .. }) = self.rollout_mut(id) {
-            downtime.requested &= downtime.forced || will_migrate;
+        let is_needed = self.rollout(id).is_ok_and(|it| {
+            it.target.as_ref().is_some_and(|target| self.service.will_migrate(target))
+                && !self.view().is_downtime_obsolete(it)
+        });
+        if let Ok(Rollout { downtime, .. }) = self.rollout_mut(id)
+            && !downtime.forced
+            && !is_needed
+        {
+            downtime.requested = false;
+            downtime.inherited_from = None;
+        }
+    }
+
+    /// Makes an inherited downtime the rollout's own, when a push with `--downtime` joins it.
+    pub(in crate::fleet) fn confirm_downtime(&mut self, id: RolloutId) {
+        if let Ok(Rollout { downtime, .. }) = self.rollout_mut(id)
+            && downtime.inherited_from.take().is_some()
+        {
+            downtime.forced = true;
         }
     }
 
@@ -234,7 +294,7 @@ impl ServiceContext<'_> {
         self.for_partners(|partner| {
             if let Some(rollout) = partner.rollout_to(&release.id)
                 && rollout.downtime.requested
-                && (rollout.downtime.forced
+                && (rollout.downtime.is_from_push()
                     || partner.view().stops_to_migrate((partner.name, partner.service), &[]))
             {
                 partner.record_downtime(rollout.id, irreversible);

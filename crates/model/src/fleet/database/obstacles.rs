@@ -44,7 +44,7 @@ pub enum Obstacle {
         service: ServiceName,
     },
     /// Another service of the same push or database must proceed first.
-    #[error("{service} goes first")]
+    #[error("it is the turn of {service}")]
     OtherService { service: ServiceName },
     /// A due contract is not scheduled, for example after a rollback.
     #[error(
@@ -305,8 +305,8 @@ impl<'a> View<'a> {
         }
         // A joint push that is still queued for another service is no companion, but its
         // `--downtime` still applies.
-        let is_forced =
-            self.level >= since::YIELDING_PUSHES && stopping.is_some_and(|it| it.downtime.forced);
+        let is_forced = self.level >= since::YIELDING_PUSHES
+            && stopping.is_some_and(|it| it.downtime.is_from_push());
         if has_downtime && (self.stops_to_migrate(entry, &[]) || is_forced) {
             self.check_hosts(entry, |_, _| true)?;
         }

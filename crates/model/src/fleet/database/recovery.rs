@@ -115,6 +115,13 @@ impl ServiceContext<'_> {
         {
             self.presume_applied(completed);
         }
+        // P2: a rollback to that release would otherwise run its contract again.
+        if let Some(release) = &summary.safeguards.started_contract
+            && self.level >= since::STARTED_CONTRACTS
+            && !self.service.is_migration_undone(release)
+        {
+            self.presume_applied(release);
+        }
     }
 
     /// Raises a restored log's database to the newer state that was adopted from hosts.

@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::{
     HostId, ReleaseId,
+    advice::RemoveHost,
     fleet::{
         Availability, ChangeOutcome, EventKind, Evidence, HostService, MigrationState, Operator,
         Outcome, RolloutKind, RolloutPhase,
@@ -143,8 +144,8 @@ impl fmt::Display for EventKind {
             Self::SecondKey { key } => write!(
                 f,
                 "a second key was refused, {key}: another program may be using the host's AWS \
-                 credentials. If the host lost its state directory, let it rejoin: \
-                 `deployinator hosts remove HOST --reason WHY`"
+                 credentials. If the host lost its state directory, let it rejoin: `{}`",
+ RemoveHost::ANY
             ),
             Self::LevelRaised { level } => write!(f, "fleet level raised to {level}"),
         }

@@ -1,4 +1,7 @@
 //! P20: arms alarms, and stops a rollout when an armed alarm has fired.
+//!
+//! Only an alarm that began to fire during a rollout halts it or rolls it back. An alarm whose
+//! state is unknown only holds the rollout.
 
 use super::Advance;
 use crate::{

@@ -1,6 +1,14 @@
 //! P19: determines which gates apply to a rollout's next step, and whether approvals or overrides
 //! have opened them.
 //!
+//! Guarantee: no rollout passes a closed gate or a freeze without an operator's override.
+//!
+//! Limits:
+//! - Neither a gate nor a freeze holds a rollback, maintenance, a new host, or the end of a
+//!   downtime.
+//! - If all canary hosts drop out before they begin, the next wave follows the `wave` gates. It can
+//!   then begin after the start window has closed.
+//!
 //! Out of scope: windows and alarms. Only the leader knows their state, so the planner checks them.
 
 mod alarms;
@@ -16,8 +24,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{approvals::Approval, freeze::Freeze, rights::Rights};
 use super::{
-    Availability, Change, HostService, Operator, PartState, Rollout, RolloutKind, RolloutPhase,
-    Service, View,
+    Availability, HostService, Operator, PartState, Rollout, RolloutKind, RolloutPhase, Service,
+    UpgradeLock, View,
 };
 use crate::{
     HostId, Release,
@@ -237,7 +245,7 @@ impl<'a> View<'a> {
         self.companions(rollout).into_iter().chain([rollout]).any(|it| {
             let is_stopped = |(host, host_service): (&HostId, &HostService)| {
                 (host_service.current.is_none()
-                    || host_service.change.as_ref().is_some_and(Change::is_stop))
+                    || host_service.change.as_ref().is_some_and(UpgradeLock::is_stop))
                     && (host_service.counts_toward_capacity() || it.has_host(host))
                     && host_service.parked.is_none()
                     && host_service.availability != Availability::Unknown

@@ -25,7 +25,7 @@ impl Rights {
     /// An operator with a current client.
     pub const ALL: Self = Self { is_operator: true, knows_gates: true };
 
-    pub(super) fn check_operator(self, action: &str) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_operator(self, action: &str) -> Result<(), Refusal> {
         if self.is_operator {
             return Ok(());
         }

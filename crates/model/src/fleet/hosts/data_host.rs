@@ -1,5 +1,18 @@
 //! P27: records the one host that has a service's data. The service's other hosts *stand by*: they
 //! stage releases and get secrets, but start nothing.
+//!
+//! Guarantees:
+//! - An exclusive service never runs twice, or beside its migration.
+//! - A service with a data host starts nowhere else, and neither do its jobs and tasks.
+//! - A move of the data needs the drain during which its copy was made.
+//! - A host that obeys no leader stops its copy of the service when a member shows a later move.
+//!
+//! Limits:
+//! - A former data host that comes back runs on its old data until it reaches such a member.
+//! - A move trusts its caller to have copied the folders, and to name all services that share them.
+//! - After `locks break` on a living host, a migration can start beside the service.
+//! - A cluster that is recovered from before a move keeps the old data host until a host that saw
+//!   the move has joined.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +23,7 @@ use crate::{
     definition::DataMode,
     fleet::{
         Availability, Checkpoint, EventKind, Fleet, Host, Operator, PartState, Purpose, Refusal,
-        Rejection, Reply, Service, View,
+        Rejection, Reply, Rollout, Service, View,
         context::{EventWriter, ServiceContext},
         since,
     },
@@ -61,6 +74,19 @@ impl Service {
 }
 
 impl View<'_> {
+    /// The data host for a service that has none: its first host by name. After a failed first
+    /// push it is the host of that push, because the migration may have created the data there.
+    fn next_data_host(&self, (name, service): (&ServiceName, &Service)) -> Option<&HostId> {
+        let mut rollouts = service.rollouts().values().rev();
+        let failed_push = rollouts.find(|rollout| rollout.target.is_some()).filter(|rollout| {
+            self.level >= since::REPEATED_FIRST_PUSHES
+                && rollout.target.as_ref().is_some_and(|target| target.needs_data_host(name))
+        });
+        let hosts = || self.members(name).map(|(host, _)| host);
+        let former = hosts().find(|host| failed_push.is_some_and(|push| push.has_host(host)));
+        former.or(hosts().next())
+    }
+
     /// Whether the service stops for a migration, which would be a second process on its data. The
     /// rollouts in `replaced` are about to end.
     pub(in crate::fleet) fn stops_to_migrate(
@@ -120,19 +146,24 @@ impl ServiceContext<'_> {
     /// the release, so they must all end up on one host.
     fn may_use_first_host(&self, release: &Release) -> bool {
         let view = self.view();
-        let first_host = |name| view.members(name).next().map(|(host, _)| host);
         let partners = view.all.iter().filter(|(name, _)| release.needs_data_host(name));
-        let mut data_hosts = partners.filter_map(|(name, it)| it.data_host().or(first_host(name)));
+        let mut data_hosts =
+            partners.filter_map(|(name, it)| it.data_host().or(view.next_data_host((name, it))));
 
         let service = &*self.service;
-        let has_run = !service.rollouts().is_empty()
+        // A push with a data host has run on that host only, which the next push gets again.
+        let may_have_spread = |rollout: &Rollout| {
+            self.level < since::REPEATED_FIRST_PUSHES
+                || rollout.target.as_ref().is_some_and(|target| !target.needs_data_host(self.name))
+        };
+        let has_run = service.rollouts().values().any(|rollout| may_have_spread(rollout))
             || !service.completed().is_empty()
             || service.adoption.is_some()
             || service.may_have_kept_data()
             || self.members().any(|(_, it)| it.current.is_some());
         self.level >= since::FIRST_DATA_HOSTS
             && !has_run
-            && data_hosts.all(|host| Some(host) == first_host(self.name))
+            && data_hosts.all(|host| Some(host) == view.next_data_host((self.name, service)))
     }
 
     /// P2: a migration per host would run again on the same data after a move.
@@ -144,13 +175,13 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Makes the service's first host its data host, if a new rollout's target needs one.
+    /// Gives the service a data host, if a new rollout's target needs one.
     pub(in crate::fleet) fn choose_data_host(&mut self, target: Option<&Release>) {
         if self.level >= since::DATA_HOSTS
             && self.service.data_host.is_none()
             && target.is_some_and(|target| target.needs_data_host(self.name))
         {
-            let host = self.members().next().map(|(host, _)| host.clone());
+            let host = self.view().next_data_host((self.name, self.service)).cloned();
             host.into_iter().for_each(|host| self.set_data_host(host));
         }
     }

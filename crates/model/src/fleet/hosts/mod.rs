@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Release, ReleaseId, Revision, ServiceName,
-    fleet::{Change, Disk, Evidence, Failure, Operator, Overlap, PhaseKind, Service},
+    fleet::{Disk, Evidence, Failure, Operator, Overlap, PhaseKind, Service, UpgradeLock},
     secrets::StoredSecrets,
     system::SystemAssignment,
 };
@@ -93,8 +93,8 @@ pub struct HostService {
     pub declaration: Declaration,
     /// The release that last passed its soak here. `None` if the host runs no release.
     pub current: Option<Release>,
-    /// The change in progress. The host holds a slot while this is set.
-    pub change: Option<Change>,
+    /// The host's upgrade lock, while it has a change in progress.
+    pub change: Option<UpgradeLock>,
     /// The last reported availability.
     pub availability: Availability,
     /// Whether the host has been in service. Only then does it count toward capacity (P1).

@@ -1,4 +1,13 @@
 //! Grants and frees the locks of jobs.
+//!
+//! Guarantee (P24): a due time starts at most once, and a job never overlaps itself.
+//!
+//! Limits:
+//! - `locks break` and the removal of a host free the lock without stopping the command.
+//! - A renamed job is a new job, and can overlap a run under its old name.
+//! - After the loss of the log, a run on a host that the fleet does not know yet can overlap the
+//!   next one. A due time whose record was lost runs again if the new leader's clock is before it.
+//! - Each fleet runs its own jobs, even if two fleets share a database.
 
 use std::{sync::Arc, time::Duration};
 

@@ -3,6 +3,14 @@
 //! A joint push has one probation, and each of its rollouts stores the same state. A release
 //! that has failed its probation, or was replaced during it, is *unproven*. While it is deployed, it
 //! has a *retrial*, which can only pass.
+//!
+//! Guarantees:
+//! - A push that keeps crashing, or hangs, on most of its reachable hosts during its probation is
+//!   rolled back once. The rollback skips unproven releases, and quarantines nothing.
+//! - No other completed push is rolled back unless an operator asks for it.
+//! - No contract runs during a probation.
+//!
+//! Limit: if the rollback is not allowed, the fleet only records the reason.
 
 mod rollback;
 

@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{LateFailure, ProbationState};
 use crate::{
-    Release, RolloutId, ServiceName,
+    Fence, Release, RolloutId, ServiceName,
     fleet::{
-        Basis, Fleet, Obstacle, Operator, Outcome, Refusal, Rejection, Reply, Request, Revert,
-        RevertAction, Rollout, Service, View, context::ServiceContext, since,
+        Basis, Edits, Fleet, Obstacle, Operator, Outcome, Refusal, Rejection, Reply, Request,
+        Revert, RevertAction, Rollout, Service, View, context::ServiceContext, since,
     },
     policy::OnFailure,
 };
@@ -116,8 +116,10 @@ impl View<'_> {
             if plan.input.service.has_failed_probation(target) {
                 return Err(RollbackObstacle::FailedTarget);
             }
-            if !plan.input.service.secrets_changed_since(target).is_empty()
-                || (to.is_some() && plan.input.service.has_new_secrets_after(target))
+            let has_other_secrets = !plan.input.service.secrets_changed_since(target).is_empty()
+                || (to.is_some() && plan.input.service.has_new_secrets_after(target));
+            if has_other_secrets
+                && !self.keeps_secrets_of(plan.input.service, target, &Edits::new())
             {
                 return Err(RollbackObstacle::Secrets);
             }
@@ -130,15 +132,34 @@ impl View<'_> {
         Ok((name.clone(), request))
     }
 
+    /// Whether the next push could still be rolled back after it has applied the staged secrets.
+    pub(in crate::fleet) fn staged_secrets_allow_rollback(&self) -> bool {
+        let service = self.service;
+        let is_unproven = service.running_probation().or_else(|| service.retrial()).is_some();
+        let target = service.proven_release().filter(|_| is_unproven).or(service.last_completed());
+        target
+            .is_some_and(|target| self.keeps_secrets_of(service, target, service.secrets.staged()))
+    }
+
+    /// Whether the push on probation could still be rolled back after a change to this version of
+    /// the secrets.
+    pub(in crate::fleet) fn new_secrets_allow_rollback(&self, version: Fence) -> bool {
+        let service = self.service;
+        let edits = service.secrets.edits_of(Some(version));
+        let target = service.proven_release().or(service.rollback_target());
+        target.is_some_and(|target| self.keeps_secrets_of(service, target, &edits))
+    }
+
     /// Whether a failure of `release` could not be rolled back past the current release, which would
     /// be unproven after the push.
     pub(in crate::fleet) fn cannot_skip_current(&self, release: &Release) -> bool {
         let service = self.service;
         service.running_probation().or_else(|| service.retrial()).is_some()
             && service.proven_release().is_some_and(|target| {
+                let has_other_secrets = service.has_new_secrets_after(target)
+                    || !service.secrets_changed_since(target).is_empty();
                 self.has_had_downtime_since(service, target)
-                    || service.has_new_secrets_after(target)
-                    || !service.secrets_changed_since(target).is_empty()
+                    || (has_other_secrets && !self.keeps_secrets_of(service, target, &Edits::new()))
                     || service.check_floor(target).is_err()
                     || (service.will_migrate(release) && release.tolerates() > target.generation())
             })

@@ -14,7 +14,8 @@ use std::{
 use crate::{
     Fence, Release, ReleaseId, Revision, RolloutId, ServiceName,
     fleet::{
-        COMPLETED_KEPT, ChannelState, Quarantine, Retreat, Service, Submission, Summary,
+        COMPLETED_KEPT, ChannelState, PushRecord, Quarantine, Retreat, Service, Submission,
+        Summary,
         service::{Merge, stored_as},
         since,
     },
@@ -36,6 +37,9 @@ pub(in crate::fleet) struct Releases {
     /// The git revisions of releases, which outlast the history of their pushes. Recorded from
     /// fleet level 5 on.
     git_revs: BTreeMap<ReleaseId, String>,
+    /// The evicted pushes of releases that have a migration record or are quarantined. Recorded
+    /// from fleet level 8 on.
+    old_pushes: Arc<BTreeMap<ReleaseId, PushRecord>>,
     /// The state of each channel, by address.
     channels: BTreeMap<String, ChannelState>,
     /// Earlier rollouts belong to another application, so no rollback returns to them.
@@ -50,6 +54,7 @@ stored_as!(Releases {
     retreats: retreats,
     signatures: signatures,
     git_revs: git_revs,
+    old_pushes: old_pushes,
     channels: channels,
     owned_since: owned_since,
     folder_lists: folder_lists
@@ -146,6 +151,8 @@ impl Releases {
             signatures: _,
             // Saved below, together with the commits that only rollouts have.
             git_revs: _,
+            // Only for display, and too large for every assignment.
+            old_pushes: _,
             channels,
             // It marks a place in the history, which is not saved.
             owned_since: _,
@@ -181,6 +188,7 @@ impl Releases {
             retreats: _,
             signatures: _,
             git_revs,
+            old_pushes: _,
             channels,
             owned_since: _,
             folder_lists,
@@ -219,6 +227,7 @@ impl Releases {
             retreats,
             signatures: _,
             git_revs,
+            old_pushes: _,
             channels,
             owned_since: _,
             folder_lists,
@@ -260,6 +269,8 @@ impl Releases {
             retreats: _,
             signatures,
             git_revs,
+            // They describe the quarantines and migration records, which stay.
+            old_pushes: _,
             channels,
             owned_since: _,
             folder_lists,

@@ -1,12 +1,17 @@
 //! Build metadata of a pushed release.
 
-use std::{collections::BTreeSet, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ReleaseId,
-    fleet::{Service, context::ServiceContext, since},
+    ReleaseId, RolloutId,
+    fleet::{Rollout, RolloutKind, Service, context::ServiceContext, since},
+    time::WallTime,
 };
 
 /// The number of digits in a SHA-1, Git's shortest full hash.
@@ -67,7 +72,56 @@ impl fmt::Display for Provenance {
     }
 }
 
+/// The time and the commit of a push, for the records that outlast its rollout. For display only.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushRecord {
+    pub rollout: RolloutId,
+    pub at: WallTime,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub git_rev: Option<String>,
+}
+
 impl Service {
+    /// The last push of a release up to the rollout `until`. Beyond the history, only pushes that
+    /// have left a migration record or a quarantine are known.
+    #[must_use]
+    pub fn push_record(&self, release: &ReleaseId, until: RolloutId) -> Option<PushRecord> {
+        let mut pushes = self.rollouts().range(..=until).map(|(_, rollout)| rollout);
+        match pushes.rfind(|rollout| pushed_release(rollout) == Some(release)) {
+            Some(push) => Some(PushRecord {
+                rollout: push.id,
+                at: push.began,
+                git_rev: self.git_rev(release).map(Into::into),
+            }),
+            None => {
+                self.releases.old_pushes.get(release).filter(|old| old.rollout <= until).cloned()
+            }
+        }
+    }
+
+    /// Call this before the rollout is evicted from the history.
+    pub(in crate::fleet) fn remember_push(&mut self, id: RolloutId) {
+        let Some(release) = self.rollouts().get(&id).and_then(|push| pushed_release(push)).cloned()
+        else {
+            return;
+        };
+        // A later push of the release does not run its migration again, so it must not replace the
+        // push that did.
+        let is_needed = match self.migrations().get(&release) {
+            Some(migrations) => id.0 <= migrations.ended.0 || migrations.ended.0 == 0,
+            None => self.quarantine().contains_key(&release),
+        };
+        if is_needed && let Some(record) = self.push_record(&release, id) {
+            let mut old_pushes = BTreeMap::clone(&self.releases.old_pushes);
+            // A quarantine may have been lifted since.
+            old_pushes.retain(|old, _| {
+                self.migrations().contains_key(old) || self.quarantine().contains_key(old)
+            });
+            old_pushes.insert(release, record);
+            self.releases.old_pushes = Arc::new(old_pushes);
+        }
+    }
+
     /// The git revision that a release was built from, if a push has stated it.
     #[must_use]
     pub fn git_rev(&self, release: &ReleaseId) -> Option<&str> {
@@ -84,6 +138,10 @@ impl Service {
         };
         self.releases.git_revs.get(release).or_else(in_history).map(String::as_str)
     }
+}
+
+fn pushed_release(rollout: &Rollout) -> Option<&ReleaseId> {
+    rollout.target.as_ref().filter(|_| rollout.kind == RolloutKind::Push).map(|target| &target.id)
 }
 
 impl ServiceContext<'_> {

@@ -2,14 +2,23 @@
 //!
 //! The last completed release is never quarantined, because new hosts and failed changes depend on
 //! it.
+//!
+//! A release that fails on a host is quarantined, and no host gets the upgrade lock for it until an
+//! operator lifts the quarantine. A failure outside the release does not quarantine it.
+//!
+//! Limits:
+//! - A failure that a secret causes does quarantine the release if that secret was staged, was
+//!   stored without a restart, or is a newer one that a plain rollback kept.
+//! - A rollback's target is cleared if the release that it replaces fails on the same host.
+//! - A full disk excuses only a rollback's target, because a push may have filled the disk itself.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, ReleaseId, RolloutId,
     fleet::{
-        Ambiguity, Change, EventKind, Operator, Outcome, Refusal, Rejection, Reply, RolloutKind,
-        context::ServiceContext, rollout::progress::Impact, since,
+        Ambiguity, EventKind, Operator, Outcome, Refusal, Rejection, Reply, RolloutKind,
+        UpgradeLock, context::ServiceContext, rollout::progress::Impact, since,
     },
 };
 
@@ -91,7 +100,7 @@ impl ServiceContext<'_> {
         host: &HostId,
     ) -> Result<(), Refusal> {
         let host_service = self.host(host)?;
-        let Some(Change { to: Some(to), from: Some(from), .. }) = &host_service.change else {
+        let Some(UpgradeLock { to: Some(to), from: Some(from), .. }) = &host_service.change else {
             return Ok(());
         };
         let service = &*self.service;

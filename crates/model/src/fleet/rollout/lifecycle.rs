@@ -6,8 +6,8 @@ use crate::{
     Release, RolloutId,
     fleet::{
         Advance, Downtime, EventKind, Gating, Halt, HaltedPhase, Host, Operator, Outcome,
-        OverlapTest, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection, Rollout,
-        RolloutKind, RolloutPhase, RolloutSecrets, Timer, context::ServiceContext, since,
+        OverlapTest, PartState, Provenance, Refusal, Rejection, Rollout, RolloutKind, RolloutPhase,
+        RolloutSecrets, Timer, context::ServiceContext, since,
     },
 };
 
@@ -70,30 +70,6 @@ impl ServiceContext<'_> {
         self.emit(Some(id), None, EventKind::RolloutBegan { release, why: kind, by: by.clone() });
         self.prune_rollouts();
         id
-    }
-
-    fn prune_rollouts(&mut self) {
-        while self.service.rollouts().len() > ROLLOUTS_KEPT {
-            let watched = self.service.running_probation().map(|(push, _)| push.id);
-            let mut history = self.service.rollouts().values();
-            let ended = history.find(|it| it.outcome().is_some() && Some(it.id) != watched);
-            let Some(oldest) = ended.map(|rollout| rollout.id) else { return };
-            let pruned = self
-                .service
-                .rollouts
-                .history
-                .remove(&oldest)
-                .and_then(|rollout| rollout.target.clone());
-            let Some(pruned) = pruned else { continue };
-            // Migration results are kept permanently, so drop their output (up to 16 KiB each) to
-            // limit growth.
-            let mut targets =
-                self.service.rollouts().values().filter_map(|rollout| rollout.target.as_ref());
-            let is_referenced = targets.any(|target| target.has_same_code(&pruned));
-            if !is_referenced {
-                self.service.database.discard_output(&pruned.id);
-            }
-        }
     }
 
     pub(in crate::fleet) fn set_phase(&mut self, id: RolloutId, phase: RolloutPhase) {

@@ -14,6 +14,7 @@ pub(super) mod progress;
 pub(super) mod push;
 mod queue;
 mod restart;
+mod retention;
 mod staging;
 pub(super) mod state;
 mod stragglers;

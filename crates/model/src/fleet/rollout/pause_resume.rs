@@ -3,8 +3,8 @@
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Change, EventKind, Halt, HaltedPhase, Operator, PartState, Refusal, Rejection, Reply,
-        Rollout, RolloutPhase, context::ServiceContext,
+        EventKind, Halt, HaltedPhase, Operator, PartState, Refusal, Rejection, Reply, Rollout,
+        RolloutPhase, UpgradeLock, context::ServiceContext,
     },
 };
 
@@ -94,7 +94,7 @@ impl ServiceContext<'_> {
             }
             _ => None,
         };
-        let is_ours = |change: &Change| change.purpose.rollout() == Some(id);
+        let is_ours = |change: &UpgradeLock| change.purpose.rollout() == Some(id);
         if next_phase == Some(RolloutPhase::Staging)
             && let Some((host, _)) = self
                 .members()

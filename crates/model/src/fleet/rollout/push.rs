@@ -1,4 +1,10 @@
 //! Accepts or refuses a push.
+//!
+//! Guarantee (P11): a push is acknowledged only when a majority of the voters has it on disk, so it
+//! is not lost.
+//!
+//! Limit: the log holds only the id of an uploaded release. So the command line acknowledges such a
+//! push once three hosts have its files, or all hosts that answer.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +12,7 @@ use super::admission::{Admission, Claim};
 use crate::{
     ApplicationName, ContractDigest, Policy, Release, RolloutId, ServiceName,
     fleet::{
-        Downtime, Operator, Provenance, Refusal, Rejection, Reply, RolloutKind,
+        Downtime, Operator, Provenance, Refusal, Rejection, Reply, RolloutKind, Warning,
         context::ServiceContext, database::per_host_refusal, since,
     },
     policy::MigratePer,
@@ -47,6 +53,9 @@ impl ServiceContext<'_> {
             }
             if let Some(rollout) = context.find_joinable(push, &names)? {
                 context.record_pusher(rollout, push.by);
+                for name in names.iter().filter(|_| push.options.downtime) {
+                    context.switch_to(name, |context| context.confirm_downtime(rollout))?;
+                }
                 return Ok(Reply::Joined(rollout));
             }
 
@@ -195,7 +204,10 @@ impl ServiceContext<'_> {
         let downtime = self.check_migration_plan(push, names, &replaced)?;
         let displaced = displaced?;
 
+        // Once the push begins, it may have replaced the rollout that this warns of.
+        let warning = self.missed_downtime_warning(release, names);
         let id = self.begin_push(push, names, downtime, displaced[0])?;
+        self.rollout_mut(id)?.warnings.extend(warning);
         for (name, displaced) in names.iter().zip(displaced).skip(1) {
             self.switch_to(name, |context| context.begin_push(push, names, downtime, displaced))??;
         }
@@ -230,7 +242,33 @@ impl ServiceContext<'_> {
         if will_migrate || !release.migrates {
             self.check_tolerated(release, if downtime.requested { names } else { &[] }, replaced)?;
         }
+        // This comes after the checks, because an inherited downtime can still be cancelled.
+        if will_migrate && !downtime.requested {
+            return self.inherited_downtime(push, names);
+        }
         Ok(downtime)
+    }
+
+    /// A later commit has the migrations of an earlier one. So if an earlier push needs a downtime
+    /// for them, and may never run them, this push needs it too.
+    fn inherited_downtime(
+        &self,
+        push: &Push<'_>,
+        names: &[ServiceName],
+    ) -> Result<Downtime, Refusal> {
+        let view = self.view();
+        let services = || names.iter().filter_map(|name| Some(view.find_service(name)?.1));
+        let inherited_from = services()
+            .find_map(|service| view.pending_downtime(service))
+            .filter(|_| self.level >= since::INHERITED_DOWNTIME);
+        if let Some(earlier) = inherited_from
+            && services().any(|it| !it.policy.alarms.is_empty())
+        {
+            push.by.rights.check_operator(&format!(
+                "push before {earlier} has migrated, because this push would take over its downtime, which alarms cannot stop"
+            ))?;
+        }
+        Ok(Downtime { requested: inherited_from.is_some(), inherited_from, ..Downtime::default() })
     }
 
     fn begin_push(
@@ -257,6 +295,11 @@ impl ServiceContext<'_> {
         let id = self.enqueue(stored, RolloutKind::Push, push.by);
         let mut warnings = self.push_warnings(push.release, names);
         warnings.extend(self.rollback_warning(push.release, downtime.requested));
+        warnings.extend(
+            downtime
+                .inherited_from
+                .map(|earlier| Warning::InheritedDowntime { service: self.name.clone(), earlier }),
+        );
         let rollout = self.rollout_mut(id)?;
         rollout.warnings = warnings;
         rollout.provenance = provenance;

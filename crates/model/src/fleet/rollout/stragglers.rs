@@ -1,5 +1,7 @@
 //! P28: a rollout does not complete without its *stragglers*: the included hosts outside it that
 //! lack its target, for example after a drain or a removal.
+//!
+//! Limits: a rollout does not wait for an unreachable host, or for one whose failure was tolerated.
 
 use crate::{
     HostId, Release,

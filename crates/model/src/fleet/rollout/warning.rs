@@ -111,6 +111,15 @@ pub enum Warning {
         "{service} is on probation. With new secrets, a failure is reported, but not rolled back"
     )]
     SecretsOnProbation { service: ServiceName },
+    #[error(
+        "{earlier} asked for downtime, and has not migrated yet. Unless it does so first, {service} stops for the migration of this release"
+    )]
+    InheritedDowntime { service: ServiceName, earlier: RolloutId },
+    #[error(
+        "{earlier} asked to stop {other} for its migration, which has not run. If this release has that migration too, {other} would serve during it. Push them together instead: `deployinator push RELEASE{} --downtime`",
+        service_flags(services)
+    )]
+    MissedDowntime { other: ServiceName, earlier: RolloutId, services: Vec<ServiceName> },
 }
 
 fn service_flags(services: &[ServiceName]) -> String {
@@ -238,6 +247,27 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// Warns if a service with the same database awaits a downtime, and is not among the `pushed`.
+    pub(super) fn missed_downtime_warning(
+        &self,
+        release: &Release,
+        pushed: &[ServiceName],
+    ) -> Option<Warning> {
+        if self.level < since::INHERITED_DOWNTIME || !self.service.will_migrate(release) {
+            return None;
+        }
+        let view = self.view();
+        // A migration waits for a partner that stops for the same release.
+        let has_release =
+            |it: &Service| it.wanted_releases().iter().any(|wanted| wanted.id == release.id);
+        let (other, earlier) = view
+            .database_services()
+            .filter(|(name, it)| !pushed.contains(name) && !has_release(it))
+            .find_map(|(name, it)| Some((name.clone(), view.pending_downtime(it)?)))?;
+        let services = pushed.iter().chain([&other]).cloned().collect();
+        Some(Warning::MissedDowntime { other, earlier, services })
+    }
+
     /// Warns if a failure of the pushed release would leave it deployed.
     pub(super) fn rollback_warning(
         &self,
@@ -262,7 +292,10 @@ impl ServiceContext<'_> {
         if self.service.policy.probation.is_zero() {
             return None;
         }
-        if !self.service.secrets.staged().is_empty() && self.service.is_unapproved(release) {
+        if !self.service.secrets.staged().is_empty()
+            && self.service.is_unapproved(release)
+            && !self.view().staged_secrets_allow_rollback()
+        {
             return Some(Warning::NoRollbackWithSecrets { service });
         }
         self.view()

@@ -256,7 +256,9 @@ impl ServiceContext<'_> {
         let id = self.begin_restart(replaced, by, Some(version))?;
         self.rollout_mut(id)?.joint = joint.to_vec();
         // Below fleet level 7, the restart has ended the probation.
-        if self.service.running_probation().is_some_and(|(push, _)| push.before.is_some()) {
+        if self.service.running_probation().is_some_and(|(push, _)| push.before.is_some())
+            && !self.view().new_secrets_allow_rollback(version)
+        {
             let warning = crate::fleet::Warning::SecretsOnProbation { service: self.name.clone() };
             self.rollout_mut(id)?.warnings.push(warning);
         }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, Release, RolloutId, ServiceName,
     fleet::{
-        Outcome, Refusal, Rejection, Reply, Rollout, RolloutKind, Service, Warning,
+        Edits, Outcome, Refusal, Rejection, Reply, Rollout, RolloutKind, Service, View, Warning,
         context::ServiceContext, since,
     },
 };
@@ -21,6 +21,9 @@ pub struct RolloutSecrets {
     pub takes_staged: bool,
     /// The names of the secrets that changed when the rollout completed.
     pub changed: BTreeSet<String>,
+    /// Those of `changed` that did not exist before. Recorded from fleet level 8 on.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub added: BTreeSet<String>,
 }
 
 impl Rollout {
@@ -52,10 +55,20 @@ impl Service {
             self.rollouts().values().rev().filter(|it| it.outcome() == Some(&Outcome::Completed));
         let later = completed
             .take_while(|it| it.target.as_ref().is_none_or(|target| target.id != release.id));
-        later
-            .filter(|it| it.kind == RolloutKind::Restart)
-            .flat_map(|it| it.changed_secrets())
-            .collect()
+        let restarts = later.clone().filter(|it| it.kind == RolloutKind::Restart);
+        let mut names: BTreeSet<&str> = restarts.flat_map(|it| it.changed_secrets()).collect();
+
+        // Later restarts evict a change from the history, but each value keeps its own time.
+        let Some(successor) = later.last() else { return names };
+        let with_code = self.secrets_changed_since(release);
+        let mut versions = self.secrets.versions().iter();
+        let current = versions.find(|version| Some(version.id) == self.secrets.current());
+        for (name, entry) in current.into_iter().flat_map(|version| &version.entries) {
+            if entry.at > successor.began && !with_code.contains(name.as_str()) {
+                names.insert(name);
+            }
+        }
+        names
     }
 
     /// The secrets that have changed together with the code since `release` last completed.
@@ -72,6 +85,57 @@ impl Service {
             .flat_map(|rollout| rollout.changed_secrets())
             .collect()
     }
+
+    /// The secrets that were added since `release` last ran. `None` if one that it had has changed
+    /// or is gone, or if the history does not explain every change.
+    fn secrets_added_since(&self, release: &Release) -> Option<BTreeSet<&String>> {
+        let mut version = self.secrets.current();
+        let mut added = BTreeSet::new();
+        if self.last_completed()?.id == release.id {
+            return Some(added);
+        }
+
+        // Going back in time, a changed name stays in `replaced` until the rollout that added it.
+        let mut replaced = BTreeSet::new();
+        for rollout in self.rollouts().values().rev() {
+            if rollout.outcome() != Some(&Outcome::Completed) || rollout.is_undo() {
+                continue;
+            }
+            let target = rollout.target.as_ref()?;
+            let before = rollout.before.as_ref()?;
+            let is_unexplained =
+                target.secrets != before.secrets && rollout.secrets.changed.is_empty();
+            if target.secrets != version || is_unexplained {
+                return None;
+            }
+            replaced.extend(&rollout.secrets.changed);
+            replaced.retain(|name| !rollout.secrets.added.contains(*name));
+            added.extend(&rollout.secrets.added);
+            version = before.secrets;
+            if before.id == release.id {
+                return replaced.is_empty().then_some(added);
+            }
+        }
+        None
+    }
+}
+
+impl View<'_> {
+    /// Whether `release` would still get every secret that it last ran with, after the `pending`
+    /// changes too. Other secrets do not harm it. Always false below fleet level 8.
+    pub(in crate::fleet) fn keeps_secrets_of(
+        &self,
+        service: &Service,
+        release: &Release,
+        pending: &Edits,
+    ) -> bool {
+        if self.level < since::ADDED_SECRETS {
+            return false;
+        }
+        let Some(added) = service.secrets_added_since(release) else { return false };
+        let current = service.secrets.entries(service.secrets.current());
+        pending.keys().all(|name| added.contains(name) || !current.contains_key(name))
+    }
 }
 
 impl ServiceContext<'_> {
@@ -84,10 +148,15 @@ impl ServiceContext<'_> {
     ) {
         let changed: BTreeSet<String> =
             self.service.secrets.edits_of(version).into_keys().collect();
+        let existing = self.service.secrets.entries(self.service.secrets.current());
         if self.level >= since::ORDERED_SECRETS
             && !changed.is_empty()
             && let Some(rollout) = self.service.rollouts.get_mut(id)
         {
+            if self.level >= since::ADDED_SECRETS {
+                let added = changed.iter().filter(|name| !existing.contains_key(*name));
+                rollout.secrets.added = added.cloned().collect();
+            }
             rollout.secrets.changed = changed;
         }
     }

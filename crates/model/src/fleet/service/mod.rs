@@ -15,13 +15,15 @@ use crate::{
         Adoption, DataHost, EventKind, HostService, MigrationState, Operator, Refusal, Reply,
         Rollout, RolloutKind, RolloutPhase, Secrets, Trail, context::ServiceContext,
         database::state::DatabaseState, jobs::state::Jobs, presence::Presence, releases::Releases,
-        rollout::state::Rollouts, slots::state::Overlaps,
+        rollout::state::Rollouts, upgrade_lock::state::Overlaps,
     },
     policy::MigratePer,
 };
 
-/// The number of rollouts to retain for `history`.
+/// The number of rollouts to retain for `history`. Restarts take the places that deployments leave.
 pub const ROLLOUTS_KEPT: usize = 50;
+/// The number of restarts and changes of secrets to retain even if deployments take all places.
+pub const RESTARTS_KEPT: usize = 10;
 /// The number of completed releases to retain independently of the history.
 pub const COMPLETED_KEPT: usize = 10;
 

@@ -13,7 +13,7 @@ use crate::{
         Adoption, ChannelState, Contract, DataHost, Database, Job, JobLinks, MigrationLock,
         Migrations, Operator, Quarantine, Removal, Retreat, Rollout, Secrets, Service, Submission,
         Trail, database::state::DatabaseState, jobs::state::Jobs, presence::Presence,
-        releases::Releases, rollout::state::Rollouts, slots::state::Overlaps,
+        releases::Releases, rollout::state::Rollouts, upgrade_lock::state::Overlaps,
     },
 };
 
@@ -90,6 +90,8 @@ pub struct StoredService {
     pub data_host: Option<DataHost>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub data_receipt: Option<crate::fleet::DataReceipt>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub old_pushes: Arc<BTreeMap<ReleaseId, crate::fleet::PushRecord>>,
 }
 
 /// Maps each private field of a part to its field in [`StoredService`].

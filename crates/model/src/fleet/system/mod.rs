@@ -8,7 +8,7 @@ mod slot;
 
 use std::collections::BTreeSet;
 
-use super::{Change, Fleet, Host, HostService, Outcome, Service};
+use super::{Fleet, Host, HostService, Outcome, Service, UpgradeLock};
 use crate::{
     Release, ReleaseId, ServiceName,
     system::{SystemState, Verdict},
@@ -23,7 +23,7 @@ impl Host {
 
     /// The host's system change, if it holds the slots of all the host's services.
     #[must_use]
-    pub fn system_change(&self) -> Option<&Change> {
+    pub fn system_change(&self) -> Option<&UpgradeLock> {
         self.system()
             .filter(|host_service| host_service.system.as_ref().is_some_and(|it| it.has_services))?
             .change

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::{
     Fence, HostId, RolloutId, ServiceName,
     fleet::{
-        Availability, Cause, Change, ChangeOutcome, EventKind, Failure, Halt, HaltedPhase, Outcome,
-        PartState, PhaseKind, Refusal, Rejection, Rollout, RolloutPhase, View,
+        Availability, Cause, ChangeOutcome, EventKind, Failure, Halt, HaltedPhase, Outcome,
+        PartState, PhaseKind, Refusal, Rejection, Rollout, RolloutPhase, UpgradeLock, View,
         context::ServiceContext,
     },
     system::{End, Kind, SystemReport, SystemState},
@@ -162,7 +162,12 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    fn give_up_on(&mut self, host: &HostId, change: &Change, reason: &str) -> Result<(), Refusal> {
+    fn give_up_on(
+        &mut self,
+        host: &HostId,
+        change: &UpgradeLock,
+        reason: &str,
+    ) -> Result<(), Refusal> {
         let failure = Failure {
             phase: change.phase,
             cause: Cause::Infrastructure,
@@ -183,7 +188,7 @@ impl ServiceContext<'_> {
     fn trial_failed(
         &mut self,
         host: &HostId,
-        change: &Change,
+        change: &UpgradeLock,
         failure: &Failure,
         is_damaged: bool,
     ) {

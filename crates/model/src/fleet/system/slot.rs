@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::{
     HostId, Release, ServiceName,
     fleet::{
-        Availability, Change, HostService, PhaseKind, Purpose, Refusal, Rollout, Service,
+        Availability, HostService, PhaseKind, Purpose, Refusal, Rollout, Service, UpgradeLock,
         context::ServiceContext,
     },
     system::Verdict,
@@ -20,8 +20,9 @@ impl HostService {
 
     /// Whether the service has work in progress on `host` that a system change would disturb.
     pub(crate) fn is_busy(&self, host: &HostId, service: &Service) -> bool {
-        let is_parked =
-            |change: &Change| change.purpose == Purpose::Park && change.phase == PhaseKind::Parked;
+        let is_parked = |change: &UpgradeLock| {
+            change.purpose == Purpose::Park && change.phase == PhaseKind::Parked
+        };
         service.migration_lock().is_some_and(|lock| lock.host == *host)
             || self.overlap.retiring.is_some()
             || self.change.as_ref().is_some_and(|change| !is_parked(change))
@@ -42,7 +43,7 @@ impl ServiceContext<'_> {
 
     /// Grants the host a slot of `@system`. If the system will change, also grants a slot of each
     /// of the host's services.
-    pub(in crate::fleet) fn give_host_slot(
+    pub(in crate::fleet) fn give_system_lock(
         &mut self,
         host: &HostId,
         purpose: Purpose,
@@ -68,7 +69,7 @@ impl ServiceContext<'_> {
         (system.has_services, system.reboot, system.rolls_back) =
             (needs_service_slots, reboot, rolls_back);
         let to = if reboot.is_some() { host_service.current.clone() } else { to };
-        self.record_slot(host, purpose, to)
+        self.record_upgrade_lock(host, purpose, to)
     }
 
     fn check_joins_host_slot(&self, host: &HostId) -> Result<(), Refusal> {
@@ -93,7 +94,7 @@ impl ServiceContext<'_> {
         if host_service.change.is_some() {
             Ok(())
         } else {
-            self.record_slot(host, Purpose::System, host_service.current.clone())
+            self.record_upgrade_lock(host, Purpose::System, host_service.current.clone())
         }
     }
 

@@ -31,6 +31,7 @@ mod queue;
 mod rebuild;
 mod removal;
 mod reports;
+mod restores;
 mod revoked_grants;
 mod setbacks;
 mod signatures;

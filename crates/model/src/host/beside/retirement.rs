@@ -7,6 +7,9 @@
 //! - The other side is not stopped before it has drained.
 //! - The old release is not stopped before the new release has soaked.
 //!
+//! Limit: a rollback after `locks break` may deregister a serving target before the other one is in
+//! service (P13).
+//!
 //! The drain needs no slot, and can outlast its change.
 
 use std::time::Duration;
@@ -17,7 +20,7 @@ use crate::{
     ReleaseId, Timestamp,
     fleet::{Availability, Order, Report},
     host::{
-        Denied, Effect, FaultKind, Host, Observation, ObservedFault, Side, Step, TargetHealth,
+        ChangeStep, Denied, Effect, HostMachine, Observation, ObservedFault, Side, TargetHealth,
         change::{DRAIN_MARGIN, REPEAT_AFTER},
         format_duration,
         observation::{Liveness, MIN_POLL_INTERVAL, Wait},
@@ -74,7 +77,7 @@ impl Retirement {
     }
 }
 
-impl Host {
+impl HostMachine {
     fn retirement(&self) -> Option<Retirement> {
         self.ledger.other().map(|other| other.step)
     }
@@ -136,7 +139,7 @@ impl Host {
         let overlap_time = (self.soak() / 2).min(MAX_BOTH_SERVING);
         let is_confirmed =
             !self.setup.has_balancer || self.wait.checked_after(self.wait.read_at, overlap_time);
-        change.phase.step() == Some(Step::Soaking)
+        change.phase.step() == Some(ChangeStep::Soaking)
             && is_confirmed
             && self.is_in_service()
             && self.is_healthy()
@@ -271,7 +274,7 @@ impl Host {
             }
             Err(fault) => {
                 let mut text = fault.text;
-                if fault.kind == FaultKind::Permanent {
+                if fault.kind.is_permanent() {
                     text.push_str("; fix that, or deregister the target by hand");
                     self.calls.other_target_health.schedule(now + MIN_POLL_INTERVAL);
                 }

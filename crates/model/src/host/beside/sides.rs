@@ -9,11 +9,14 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, Release, Timestamp,
     definition::DataMode,
-    fleet::{Cause, ChangeGrant, Failure, Order, Overlap, PhaseKind},
+    fleet::{
+        Cause, ChangeGrant, Failure, Order, Overlap, PhaseKind,
+        stored_reason::OTHER_PORT_UNREACHABLE,
+    },
     host::{
-        Change, Effect, Host, Ledger, Observation, OtherSideRelease, Phase, Process, Retirement,
-        RevertReason, Step,
-        change::{Outcome, RevertPath},
+        Change, ChangeStep, Effect, HostMachine, Ledger, Observation, OtherSideRelease, Phase,
+        Process, Retirement, RevertReason,
+        change::{RevertPath, StepOutcome},
     },
 };
 
@@ -66,16 +69,16 @@ impl Change {
     /// If a still-running process fails its probe while it rejoins the balancer, returns the phase
     /// that restarts it. A restart can help, because the newer release may have removed a file
     /// that the process needs.
-    pub(crate) fn restart_after(&self, outcome: &Outcome) -> Option<Phase> {
+    pub(crate) fn restart_after(&self, outcome: &StepOutcome) -> Option<Phase> {
         self.rejoins.filter(
-            |_| matches!(outcome, Outcome::Failed(failure) if failure.cause == Cause::Release),
+            |_| matches!(outcome, StepOutcome::Failed(failure) if failure.cause == Cause::Release),
         )?;
         match &self.phase {
-            Phase::Updating { step: Step::Probing } => {
-                Some(Phase::Updating { step: Step::Leaving })
+            Phase::Updating { step: ChangeStep::Probing } => {
+                Some(Phase::Updating { step: ChangeStep::Leaving })
             }
-            Phase::Reverting { step: Step::Probing, why } => {
-                Some(Phase::Reverting { step: Step::Leaving, why: why.clone() })
+            Phase::Reverting { step: ChangeStep::Probing, why } => {
+                Some(Phase::Reverting { step: ChangeStep::Leaving, why: why.clone() })
             }
             _ => None,
         }
@@ -83,51 +86,38 @@ impl Change {
 
     /// Builds the current step's failure. A service that cannot run twice fails like a bad release,
     /// so a trial does not blame the release before the soak.
-    pub(crate) fn failed(&self, cause: Cause, reason: String) -> Outcome {
+    pub(crate) fn failed(&self, cause: Cause, reason: String) -> StepOutcome {
         let phase = self.kind_of(&self.phase);
-        let hint = match phase {
-            _ if self.order != Order::Trial || cause != Cause::Release => None,
-            PhaseKind::Starting | PhaseKind::Probing => {
-                Some("the service may be unable to run twice on a host")
+        let is_starting = matches!(phase, PhaseKind::Starting | PhaseKind::Probing);
+        let (cause, hint) = match cause {
+            Cause::Release if self.order == Order::Trial && is_starting => {
+                (Cause::Infrastructure, "")
             }
-            PhaseKind::Joining => Some("the balancer may be unable to reach the other port"),
-            _ => None,
-        };
-        let is_second_copy =
-            !self.order.replaces() && matches!(phase, PhaseKind::Starting | PhaseKind::Probing);
-        let (cause, reason) = match hint {
-            Some(hint) => (Cause::Infrastructure, format!("{reason}; {hint} ({})", self.remedy())),
-            None if cause == Cause::Release && is_second_copy && self.may_lock_data() => {
-                let hint = "it was a second copy, and the old process may have locked its data";
-                (cause, format!("{reason}; {hint} ({})", self.remedy()))
+            Cause::Release if self.order == Order::Trial && phase == PhaseKind::Joining => {
+                (Cause::Infrastructure, OTHER_PORT_UNREACHABLE)
             }
-            None => (cause, reason),
+            Cause::Release if !self.order.replaces() && is_starting && self.may_lock_data() => (
+                cause,
+                "; it was a second copy, and the old process may have locked its data \
+                 (data = \"exclusive\" in deployinator.toml stops it first)",
+            ),
+            _ => (cause, ""),
         };
-        Outcome::Failed(Failure { phase, cause, reason, tail: "".into() })
+        StepOutcome::Failed(Failure { phase, cause, reason: reason + hint, tail: "".into() })
     }
 
     fn may_lock_data(&self) -> bool {
         self.goal.iter().flat_map(Release::services).any(|it| it.undeclared_data().is_some())
     }
-
-    /// How to avoid a second copy.
-    fn remedy(&self) -> &'static str {
-        if self.may_lock_data() && self.kind_of(&self.phase) != PhaseKind::Joining {
-            "data = \"exclusive\" in deployinator.toml stops it first"
-        } else {
-            "a policy with beside = false stops it first"
-        }
-    }
 }
 
-impl Host {
+impl HostMachine {
     /// Like [`Change::failed`], but does not blame a release that fails when the old process of a
     /// first overlap ends. The release may have depended on a resource of that process.
-    pub(crate) fn failed(&self, change: &Change, cause: Cause, reason: String) -> Outcome {
+    pub(crate) fn failed(&self, change: &Change, cause: Cause, reason: String) -> StepOutcome {
         if self.is_first_overlap() && self.is_other_ending() && cause == Cause::Release {
             let hint = "it failed when the old process ended, and may depend on something that the first copy owns";
-            let reason = format!("{reason}; {hint} ({})", change.remedy());
-            return change.failed(Cause::Infrastructure, reason);
+            return change.failed(Cause::Infrastructure, format!("{reason}; {hint}"));
         }
         change.failed(cause, reason)
     }
@@ -261,26 +251,31 @@ impl Host {
         };
         let next = match (next, survivor) {
             (Phase::Reverting { why, .. }, Some(_)) => {
-                Phase::Reverting { step: Step::Probing, why }
+                Phase::Reverting { step: ChangeStep::Probing, why }
             }
-            (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },
-            (Phase::Aborting { reason }, None) if revert_path.restores() => {
-                Phase::Reverting { step: Step::Leaving, why: RevertReason::Abandoned { reason } }
+            (Phase::Reverting { why, .. }, None) => {
+                Phase::Reverting { step: ChangeStep::Leaving, why }
             }
+            (Phase::Aborting { reason }, None) if revert_path.restores() => Phase::Reverting {
+                step: ChangeStep::Leaving,
+                why: RevertReason::Abandoned { reason },
+            },
             (next @ Phase::Aborting { .. }, _) => next,
             // The old release is out of service and must not return, so only the failed one can
             // answer requests.
-            (Phase::Stuck { failure, .. }, _) if *step == Step::Soaking && !old_serves => {
-                Phase::Stuck { step: Step::Leaving, failure }
+            (Phase::Stuck { failure, .. }, _) if *step == ChangeStep::Soaking && !old_serves => {
+                Phase::Stuck { step: ChangeStep::Leaving, failure }
             }
             (next, _) => return next,
         };
         let step = match step {
-            Step::Stopping | Step::Starting | Step::Probing if change.rejoins.is_none() => {
+            ChangeStep::Stopping | ChangeStep::Starting | ChangeStep::Probing
+                if change.rejoins.is_none() =>
+            {
                 Retirement::Stopping
             }
             // Keep the failed release registered, because degraded service is better than none.
-            Step::Joining | Step::Soaking if !old_serves => Retirement::Serving,
+            ChangeStep::Joining | ChangeStep::Soaking if !old_serves => Retirement::Serving,
             _ => Retirement::Leaving,
         };
         self.swap(

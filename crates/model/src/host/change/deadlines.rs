@@ -1,10 +1,11 @@
-//! The deadlines of a change's steps, and the intervals between its checks.
+//! When a change must next be looked at: the current step's deadline, which `steps.rs` defines, and
+//! the intervals between its checks.
 
 use std::time::Duration;
 
 use crate::{
     Timestamp,
-    host::{Host, Phase, Step},
+    host::{ChangeStep, HostMachine, Phase},
 };
 
 /// How often a step's elapsed time is persisted.
@@ -19,12 +20,12 @@ const POLLS_PER_SOAK: u32 = 4;
 /// Interval between balancer readings while a soaking host is recovering.
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-impl Host {
+impl HostMachine {
     /// Persists the step's elapsed time, so that a restarted agent can resume from it.
     pub(crate) fn checkpoint(&mut self, now: Timestamp) {
         if self.checkpoint_due().is_some_and(|due| due <= now) {
             self.wait.checkpoint = now;
-            let soaks = self.setup.has_balancer && self.step() == Some(Step::Soaking);
+            let soaks = self.setup.has_balancer && self.step() == Some(ChangeStep::Soaking);
             // Persist only the soak time that a reading has confirmed, because it cannot be
             // subtracted later.
             let until = if soaks { self.wait.last_in_service() } else { now };
@@ -40,12 +41,6 @@ impl Host {
         let timed = !matches!(change.phase, Phase::Parked | Phase::Stuck { .. });
         (timed && !self.waits_for_registration())
             .then(|| self.wait.checkpoint + CHECKPOINT_INTERVAL)
-    }
-
-    /// The timeout of a stop: `stop_grace` plus the health deadline, the only setting that says how
-    /// slow the service is.
-    pub(crate) fn stop_limit(&self) -> Duration {
-        self.policy().stop_grace + self.policy().deadlines.healthy
     }
 
     /// The length of the current change's soak. A revert to a process that never stopped has nothing
@@ -70,17 +65,12 @@ impl Host {
         let change = self.ledger.change.as_ref()?;
         let deadlines = &self.policy().deadlines;
         if matches!(change.phase, Phase::Stuck { .. }) {
-            let soaking = change.phase.step() == Some(Step::Soaking);
+            let soaking = change.phase.step() == Some(ChangeStep::Soaking);
             return soaking.then_some(self.soak());
         }
         match change.phase.step() {
-            Some(Step::Checking | Step::Leaving) => Some(self.drain_limit()),
-            Some(Step::Settling) => Some(self.policy().settle),
-            Some(Step::Starting | Step::Probing) => Some(deadlines.healthy),
-            Some(Step::Joining) => Some(deadlines.join),
-            Some(Step::Soaking) => Some(self.soak()),
-            Some(Step::Stopping) => Some(self.stop_limit()),
-            Some(Step::Idle) => None,
+            Some(ChangeStep::Idle) => None,
+            Some(step) => Some(self.step_limit(step)),
             None => matches!(change.phase, Phase::Aborting { .. }).then_some(deadlines.join),
         }
     }
@@ -95,7 +85,7 @@ impl Host {
     pub(crate) fn health_poll_interval(&self) -> Option<Duration> {
         match &self.ledger.change {
             None => self.steady_health_poll_interval(),
-            Some(change) if change.phase.step() != Some(Step::Soaking) => None,
+            Some(change) if change.phase.step() != Some(ChangeStep::Soaking) => None,
             Some(_) if self.wait.stalls.needs_fast_polling() || self.wait.not_in_service > 0 => {
                 Some(RECOVERY_POLL_INTERVAL)
             }
@@ -110,7 +100,7 @@ impl Host {
     pub(crate) fn probe_interval(&self, now: Timestamp) -> Duration {
         match &self.ledger.change {
             None => self.steady_probe_interval(now),
-            Some(change) if change.phase.step() == Some(Step::Soaking) => SOAK_PROBE_INTERVAL,
+            Some(change) if change.phase.step() == Some(ChangeStep::Soaking) => SOAK_PROBE_INTERVAL,
             Some(_) => self.wait.poll_interval(self.wait.probe_sent_at, now),
         }
     }

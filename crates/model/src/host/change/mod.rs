@@ -8,10 +8,11 @@ mod registration;
 mod revert_path;
 mod run_steps;
 mod step_outcome;
+mod steps;
 mod system_suspension;
 
 pub(super) use self::{
-    phase::{Conditions, Ending, Next, Outcome},
+    phase::{ChangeConditions, Ending, Next, StepOutcome},
     prestart_checks::{Clearance, Prestart},
     registration::{DRAIN_MARGIN, REPEAT_AFTER},
     revert_path::RevertPath,
@@ -19,6 +20,7 @@ pub(super) use self::{
     system_suspension::Suspension,
 };
 pub use self::{
-    phase::{Phase, RevertReason, Step},
+    phase::{Phase, RevertReason},
+    steps::ChangeStep,
     system_suspension::{Presence, ServiceStatus},
 };

@@ -5,10 +5,10 @@
 use crate::{
     Timestamp,
     fleet::ChangeGrant,
-    host::{Effect, Host, Phase, Step},
+    host::{ChangeStep, Effect, HostMachine, Phase},
 };
 
-impl Host {
+impl HostMachine {
     pub(crate) fn stop_old_copy(&mut self, now: Timestamp) {
         let change = self.ledger.change.as_ref();
         let is_stopped = change.map_or(self.ledger.serving.is_none(), |change| {
@@ -24,7 +24,7 @@ impl Host {
 
         // Each further write would be lost, so the stop does not wait for the balancer.
         if let Some(change) = &mut self.ledger_mut().change {
-            change.enter(Phase::Updating { step: Step::Stopping });
+            change.enter(Phase::Updating { step: ChangeStep::Stopping });
         }
         self.enter_step(now);
         if self.setup.has_balancer {

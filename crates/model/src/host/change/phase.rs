@@ -1,52 +1,35 @@
-//! The phases and steps of a change, and their transition table.
+//! The phases of a change under the upgrade lock, and their transition table.
+//!
+//! A phase says where the host is heading: to the new release, or back to the old one. Within a
+//! phase, the host takes the steps of `steps.rs`. [`Phase::after`] gives the phase and step that
+//! follow each outcome.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::RevertPath;
+use super::{ChangeStep, RevertPath};
 use crate::fleet::{Failure, PhaseKind};
 
 /// The phase of a change. A steady host has no change, and so no phase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
-    /// Moving to the new release.
+    /// The host is moving to the new release.
     #[serde(rename = "going")]
-    Updating { step: Step },
-    /// Rolling back to the old release.
-    Reverting { step: Step, why: RevertReason },
-    /// Cancelled before the old process was stopped. The host rejoins the balancer.
+    Updating { step: ChangeStep },
+    /// The host is returning to the old release.
+    Reverting { step: ChangeStep, why: RevertReason },
+    /// The change was cancelled before the old process was stopped. The host rejoins the balancer.
     Aborting { reason: String },
-    /// Out of service for maintenance.
+    /// The host is out of service for maintenance.
     Parked,
-    /// The rollback has failed or is not allowed. If the old release may run, the host keeps trying
-    /// to restore it.
-    Stuck { step: Step, failure: Failure },
+    /// The revert has failed or is not allowed. The host keeps its upgrade lock. If the old release
+    /// may run, the host keeps trying to restore it.
+    Stuck { step: ChangeStep, failure: Failure },
 }
 
-/// A step of an update or a rollback.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Step {
-    /// Queries whether the host is registered, and so must deregister.
-    Checking,
-    /// Deregisters and waits until the drain is over.
-    Leaving,
-    /// Waits for the policy's `settle` time after the drain.
-    Settling,
-    Stopping,
-    Starting,
-    /// Probes until healthy.
-    Probing,
-    /// Registers and waits until in service.
-    Joining,
-    /// Stays in service for the policy's `soak` time.
-    Soaking,
-    /// Waits for a new grant, because the host cannot recover by itself.
-    Idle,
-}
-
+/// Why a host returns to its old release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RevertReason {
@@ -61,7 +44,7 @@ pub enum RevertReason {
 
 /// The result of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum StepOutcome {
     Done,
     /// The balancer reports that the host is registered.
     Registered,
@@ -90,7 +73,7 @@ pub(crate) enum Next {
 pub(crate) enum Ending {
     /// The host reached the change's goal.
     Changed,
-    /// The host rolled back.
+    /// The host returned to its old release.
     Reverted,
     /// The change was aborted before it stopped the old release.
     Abandoned(String),
@@ -98,7 +81,7 @@ pub(crate) enum Ending {
 
 /// The properties of a change that its transitions depend on.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Conditions {
+pub(crate) struct ChangeConditions {
     /// The service is behind a load balancer.
     pub(crate) has_balancer: bool,
     /// The host stays out of service once stopped.
@@ -120,50 +103,29 @@ pub(crate) struct InvalidTransition {
     outcome: String,
 }
 
-impl Step {
-    /// The first step of a rollback from this step. A host that has tried to join deregisters
-    /// without checking first.
-    pub(crate) fn first_undo_step(self) -> Self {
-        if matches!(self, Self::Joining | Self::Soaking) { Self::Leaving } else { Self::Checking }
-    }
-
-    fn next(self, has_balancer: bool, starts: bool) -> Option<Self> {
-        match self {
-            Self::Leaving => Some(Self::Settling),
-            Self::Checking | Self::Settling => Some(Self::Stopping),
-            Self::Stopping => starts.then_some(Self::Starting),
-            Self::Starting => Some(Self::Probing),
-            Self::Probing => Some(if has_balancer { Self::Joining } else { Self::Soaking }),
-            Self::Joining => Some(Self::Soaking),
-            Self::Soaking | Self::Idle => None,
-        }
-    }
-
-    fn is_before_stop(self) -> bool {
-        self < Self::Stopping
-    }
-}
-
 impl Phase {
-    /// The first phase of a change.
+    /// The first phase of a change. Unless the host is `serving`, it first asks the balancer
+    /// whether it is registered.
     pub(crate) fn first(serving: bool) -> Self {
-        Self::Updating { step: if serving { Step::Leaving } else { Step::Checking } }
+        Self::Updating { step: if serving { ChangeStep::Leaving } else { ChangeStep::Checking } }
     }
 
-    /// The transition table.
+    /// The transition table: what follows when this phase's current step has this outcome.
     pub(crate) fn after(
         &self,
-        outcome: Outcome,
-        conditions: Conditions,
+        outcome: StepOutcome,
+        conditions: ChangeConditions,
     ) -> Result<Next, InvalidTransition> {
-        use Outcome::{Admitted, Done, Failed, GaveUp, Gone, Occupied, Registered, TurnBack};
+        use StepOutcome::{Admitted, Done, Failed, GaveUp, Gone, Occupied, Registered, TurnBack};
         let restores = conditions.revert_path.restores();
         let barred = conditions.revert_path.is_barred();
         let updating = |step| Self::Updating { step };
         let reverting = |step, why: &RevertReason| Self::Reverting { step, why: why.clone() };
         let stuck = |step, failure: &Failure| Self::Stuck { step, failure: failure.clone() };
         let next = match (self, outcome) {
-            (Self::Updating { step: Step::Stopping }, Done) if conditions.park => Self::Parked,
+            (Self::Updating { step: ChangeStep::Stopping }, Done) if conditions.park => {
+                Self::Parked
+            }
             (Self::Updating { step }, Done) => {
                 match step.next(conditions.has_balancer, conditions.has_goal) {
                     Some(step) => updating(step),
@@ -181,27 +143,30 @@ impl Phase {
                     }
                 }
             }
-            (Self::Stuck { step: Step::Soaking, failure }, Done)
+            (Self::Stuck { step: ChangeStep::Soaking, failure }, Done)
                 if conditions.has_pending_batch =>
             {
-                stuck(Step::Leaving, failure)
+                stuck(ChangeStep::Leaving, failure)
             }
-            (Self::Stuck { step: Step::Soaking, .. }, Done) => {
+            (Self::Stuck { step: ChangeStep::Soaking, .. }, Done) => {
                 return Ok(Next::End(Ending::Reverted));
             }
-            (Self::Stuck { step, failure }, Done) => {
-                stuck(step.next(conditions.has_balancer, restores).unwrap_or(Step::Idle), failure)
-            }
+            (Self::Stuck { step, failure }, Done) => stuck(
+                step.next(conditions.has_balancer, restores).unwrap_or(ChangeStep::Idle),
+                failure,
+            ),
             (Self::Aborting { reason }, Done) => {
                 return Ok(Next::End(Ending::Abandoned(reason.clone())));
             }
 
-            (Self::Updating { step: Step::Checking }, Registered) => updating(Step::Leaving),
-            (Self::Reverting { step: Step::Checking, why }, Registered) => {
-                reverting(Step::Leaving, why)
+            (Self::Updating { step: ChangeStep::Checking }, Registered) => {
+                updating(ChangeStep::Leaving)
             }
-            (Self::Stuck { step: Step::Checking, failure }, Registered) => {
-                stuck(Step::Leaving, failure)
+            (Self::Reverting { step: ChangeStep::Checking, why }, Registered) => {
+                reverting(ChangeStep::Leaving, why)
+            }
+            (Self::Stuck { step: ChangeStep::Checking, failure }, Registered) => {
+                stuck(ChangeStep::Leaving, failure)
             }
 
             (Self::Updating { step }, GaveUp(reason)) if step.is_before_stop() => {
@@ -221,42 +186,43 @@ impl Phase {
                 reverting(step.first_undo_step(), &RevertReason::Failed)
             }
             (Self::Updating { step }, Failed(failure)) => stuck(step.first_undo_step(), &failure),
-            // Keep the old release running, so that it can serve as soon as it becomes healthy.
+            // The revert has failed. The old release keeps running, so that it can serve as soon as
+            // it becomes healthy.
             (Self::Reverting { step, .. } | Self::Stuck { step, .. }, Failed(failure)) => {
-                stuck((*step).min(Step::Probing), &failure)
+                stuck((*step).min(ChangeStep::Probing), &failure)
             }
 
-            // Deregister first if the host may be registered, because a new process must pass its
-            // probe before it receives requests.
+            // The process is gone, and must start again. A host that may be registered deregisters
+            // first, because a new process must pass its probe before it receives requests.
             (Self::Updating { step }, Gone) => {
-                updating(if step.first_undo_step() == Step::Leaving {
-                    Step::Leaving
+                updating(if step.first_undo_step() == ChangeStep::Leaving {
+                    ChangeStep::Leaving
                 } else {
-                    Step::Starting
+                    ChangeStep::Starting
                 })
             }
             (Self::Reverting { step, why }, Gone) => reverting(
-                if step.first_undo_step() == Step::Leaving {
-                    Step::Leaving
+                if step.first_undo_step() == ChangeStep::Leaving {
+                    ChangeStep::Leaving
                 } else {
-                    Step::Starting
+                    ChangeStep::Starting
                 },
                 why,
             ),
-            (Self::Stuck { failure, .. }, Gone) => stuck(Step::Starting, failure),
+            (Self::Stuck { failure, .. }, Gone) => stuck(ChangeStep::Starting, failure),
             (Self::Aborting { reason }, Gone) if restores => {
-                reverting(Step::Starting, &RevertReason::Abandoned { reason: reason.clone() })
+                reverting(ChangeStep::Starting, &RevertReason::Abandoned { reason: reason.clone() })
             }
 
-            // Drain and stop the unexpected process before starting the old release.
+            // The host drains and stops the unexpected process before it starts the old release.
             (Self::Aborting { reason }, Occupied) if restores => {
-                reverting(Step::Leaving, &RevertReason::Abandoned { reason: reason.clone() })
+                reverting(ChangeStep::Leaving, &RevertReason::Abandoned { reason: reason.clone() })
             }
 
-            (Self::Parked, Admitted) if conditions.has_goal => updating(Step::Starting),
+            (Self::Parked, Admitted) if conditions.has_goal => updating(ChangeStep::Starting),
             (Self::Parked, Admitted) => return Ok(Next::End(Ending::Changed)),
             (Self::Parked, TurnBack) if restores => {
-                reverting(Step::Starting, &RevertReason::Requested)
+                reverting(ChangeStep::Starting, &RevertReason::Requested)
             }
             (Self::Parked, TurnBack) if !barred => return Ok(Next::End(Ending::Reverted)),
 
@@ -272,7 +238,7 @@ impl Phase {
 
     /// The current step, or `None` for a phase without steps.
     #[must_use]
-    pub fn step(&self) -> Option<Step> {
+    pub fn step(&self) -> Option<ChangeStep> {
         match self {
             Self::Updating { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } => {
                 Some(*step)
@@ -282,7 +248,7 @@ impl Phase {
     }
 
     /// The same phase at another step, if it has steps.
-    pub(crate) fn with_step(mut self, other: Option<Step>) -> Self {
+    pub(crate) fn with_step(mut self, other: Option<ChangeStep>) -> Self {
         if let Self::Updating { step } | Self::Reverting { step, .. } | Self::Stuck { step, .. } =
             &mut self
         {
@@ -300,7 +266,7 @@ impl Phase {
     /// Whether the new release has not been started yet, so the goal can still change.
     pub(crate) fn is_before_start(&self) -> bool {
         match self {
-            Self::Updating { step } => *step <= Step::Stopping,
+            Self::Updating { step } => *step <= ChangeStep::Stopping,
             Self::Parked => true,
             Self::Reverting { .. } | Self::Aborting { .. } | Self::Stuck { .. } => false,
         }
@@ -311,12 +277,14 @@ impl Phase {
     pub fn kind(&self) -> PhaseKind {
         match self {
             Self::Updating { step } => match step {
-                Step::Checking | Step::Leaving | Step::Settling => PhaseKind::Draining,
-                Step::Stopping => PhaseKind::Stopping,
-                Step::Starting => PhaseKind::Starting,
-                Step::Probing => PhaseKind::Probing,
-                Step::Joining => PhaseKind::Joining,
-                Step::Soaking | Step::Idle => PhaseKind::Soaking,
+                ChangeStep::Checking | ChangeStep::Leaving | ChangeStep::Settling => {
+                    PhaseKind::Draining
+                }
+                ChangeStep::Stopping => PhaseKind::Stopping,
+                ChangeStep::Starting => PhaseKind::Starting,
+                ChangeStep::Probing => PhaseKind::Probing,
+                ChangeStep::Joining => PhaseKind::Joining,
+                ChangeStep::Soaking | ChangeStep::Idle => PhaseKind::Soaking,
             },
             Self::Reverting { .. } => PhaseKind::Reverting,
             Self::Aborting { .. } => PhaseKind::Aborting,
@@ -335,21 +303,5 @@ impl fmt::Display for Phase {
             Self::Aborting { .. } => f.write_str("aborting"),
             Self::Parked => f.write_str("parked"),
         }
-    }
-}
-
-impl fmt::Display for Step {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Checking => "checking",
-            Self::Leaving => "leaving",
-            Self::Settling => "settling",
-            Self::Stopping => "stopping",
-            Self::Starting => "starting",
-            Self::Probing => "probing",
-            Self::Joining => "joining",
-            Self::Soaking => "soaking",
-            Self::Idle => "idle",
-        })
     }
 }

@@ -14,7 +14,7 @@ use std::{
 use crate::{
     Release, ReleaseId, Timestamp,
     fleet::{Availability, ChangeGrant, Order, ServiceAssignment},
-    host::{Effect, Host, PrestartResult, Ticket},
+    host::{Effect, HostMachine, PrestartResult, Ticket},
     planner::job_folders::is_decline_reason,
 };
 
@@ -71,7 +71,7 @@ pub(crate) enum Clearance {
     Blocked(String),
 }
 
-impl Host {
+impl HostMachine {
     /// Starts a check when it is due, or immediately if a grant or a report needs the result. Does
     /// nothing during a change.
     pub(crate) fn run_prestart_check(&mut self, now: Timestamp) {

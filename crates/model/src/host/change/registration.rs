@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::{
     Timestamp,
     host::{
-        FaultKind, Host, ObservedFault, Step, TargetHealth, Ticket,
+        Change, ChangeStep, FaultKind, HostMachine, ObservedFault, TargetHealth, Ticket,
         observation::{Denial, MIN_POLL_INTERVAL},
         retries::BALANCER_BACKOFF,
     },
@@ -18,7 +18,7 @@ pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(10);
 /// Extra time after a drain's expected end, for the balancer to report it.
 pub(crate) const DRAIN_MARGIN: Duration = Duration::from_secs(30);
 
-impl Host {
+impl HostMachine {
     /// Repeats the leave or join call if the target's health still does not reflect it.
     pub(crate) fn repeat_if_ineffective(&mut self, now: Timestamp) {
         let Some(acted_at) =
@@ -27,7 +27,7 @@ impl Host {
             return;
         };
         let current_phase = self.ledger.change.as_ref().map(|change| &change.phase);
-        let leaving = current_phase.is_some_and(|phase| phase.step() == Some(Step::Leaving));
+        let leaving = current_phase.is_some_and(|phase| phase.step() == Some(ChangeStep::Leaving));
         let should_repeat = match &self.latest.target_health {
             Some(TargetHealth::Absent) => !leaving,
             Some(TargetHealth::Draining) => !leaving && self.ledger.change.is_some(),
@@ -54,6 +54,10 @@ impl Host {
         if !self.calls.action.answered(ticket) {
             return;
         }
+        let result = match result {
+            Err(fault) if self.drains_missing_group(&fault) => Ok(None),
+            result => result,
+        };
         // Keep the first limit, so that the drain times out even if something keeps registering the
         // target.
         if let (Ok(Some(drain)), None) = (&result, self.wait.drain_limit) {
@@ -64,6 +68,14 @@ impl Host {
             }
         }
         self.on_registration_result(result.map(drop), now);
+    }
+
+    /// A deleted group sends no requests, so a host that only leaves it has nothing to wait for. An
+    /// update gives up instead, because its new process could not join.
+    pub(crate) fn drains_missing_group(&self, fault: &ObservedFault) -> bool {
+        let is_drain =
+            |change: &Change| change.park && change.phase.step() == Some(ChangeStep::Leaving);
+        fault.kind == FaultKind::MissingGroup && self.ledger.change.as_ref().is_some_and(is_drain)
     }
 
     pub(crate) fn on_joined(
@@ -89,7 +101,7 @@ impl Host {
                 self.calls.target_health.schedule_by(now + MIN_POLL_INTERVAL);
             }
             Err(fault) => {
-                if fault.kind == FaultKind::Permanent {
+                if fault.kind.is_permanent() {
                     self.wait.denied =
                         Some(Denial { caused_by_release: false, reason: fault.text.clone() });
                 }
@@ -103,7 +115,7 @@ impl Host {
     /// Whether the host is joining and its register call has not succeeded yet.
     pub(crate) fn waits_for_registration(&self) -> bool {
         let step = self.ledger.change.as_ref().and_then(|change| change.phase.step());
-        step == Some(Step::Joining) && self.wait.acted_at.is_none()
+        step == Some(ChangeStep::Joining) && self.wait.acted_at.is_none()
     }
 
     /// Whether the balancer reports the target as unused, or last did so less than `deadlines.join`

@@ -1,11 +1,11 @@
 //! Decides which release or process a host can restore if its change fails or is cancelled.
 //!
-//! [`Host::revert_path`] derives the answer from the grant, the ledger and the observed processes.
-//! It is never stored.
+//! [`HostMachine::revert_path`] derives the answer from the grant, the ledger and the observed
+//! processes. It is never stored.
 
 use crate::{
     Fence, Release,
-    host::{Change, Host, observation::Liveness},
+    host::{Change, HostMachine, observation::Liveness},
 };
 
 /// The state of a change's old release, [`Change::from`], as the target of a rollback.
@@ -50,7 +50,7 @@ impl RevertPath {
     }
 }
 
-impl Host {
+impl HostMachine {
     pub(crate) fn revert_path(&self, change: &Change) -> RevertPath {
         let Some(from) = &change.from else {
             let is_running =

@@ -1,4 +1,9 @@
-//! Runs a change: begins or resumes it, sends each step's call, and reports its progress.
+//! Runs a change while the host holds the upgrade lock: begins or resumes it, sends each step's
+//! call, and reports its progress to the fleet.
+//!
+//! For each step of `steps.rs`, `next_action` gives the call to make, `step_outcome.rs` judges what
+//! the host then observes, and `proceed` enters the next step. `finish` sends the report that frees
+//! the lock.
 
 use std::time::Duration;
 
@@ -6,17 +11,17 @@ use crate::{
     Timestamp,
     fleet::{ChangeGrant, PhaseKind, Report},
     host::{
-        Change, Denied, Effect, Exit, FaultKind, Host, Observation, Phase, Side, Stalls, Step,
-        Ticket,
-        change::{Conditions, Ending, Next, Outcome},
+        Change, ChangeStep, Denied, Effect, Exit, FaultKind, HostMachine, Observation, Phase, Side,
+        Stalls, Ticket,
+        change::{ChangeConditions, Ending, Next, StepOutcome},
         observation::{Denial, Liveness, StallState},
         retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
     },
 };
 
-impl Host {
-    /// Begins a change whose grant was just confirmed. From here on, the change does not depend on
-    /// the fleet.
+impl HostMachine {
+    /// Begins a change whose upgrade lock the fleet has just confirmed. From here on, the change
+    /// does not depend on the fleet.
     pub(crate) fn begin(&mut self, grant: ChangeGrant, for_system: bool, now: Timestamp) {
         let registered = self.may_be_registered_at(&grant);
         let order = self.order_of(&grant);
@@ -28,7 +33,7 @@ impl Host {
         }
 
         let phase = match rejoins {
-            Some(_) => Phase::Updating { step: Step::Starting },
+            Some(_) => Phase::Updating { step: ChangeStep::Starting },
             None => Phase::first(registered && order.replaces()),
         };
         let planned = self.plan_batches(&grant);
@@ -57,7 +62,7 @@ impl Host {
         });
 
         match rejoins {
-            Some(_) => self.proceed(Outcome::Done, now),
+            Some(_) => self.proceed(StepOutcome::Done, now),
             None => self.enter_step(now),
         }
     }
@@ -67,18 +72,19 @@ impl Host {
         // registered regardless of what the balancer reports. A stuck host may have joined
         // earlier.
         let has_joined = match &self.ledger.change {
-            Some(Change { phase: Phase::Stuck { step, .. }, .. }) => Step::Starting <= *step,
+            Some(Change { phase: Phase::Stuck { step, .. }, .. }) => ChangeStep::Starting <= *step,
             Some(Change { phase: Phase::Aborting { .. }, .. }) => true,
-            Some(change) => {
-                change.phase.step().is_some_and(|step| step.first_undo_step() == Step::Leaving)
-            }
+            Some(change) => change
+                .phase
+                .step()
+                .is_some_and(|step| step.first_undo_step() == ChangeStep::Leaving),
             None => grant.from.is_some(),
         };
 
         self.setup.has_balancer && (has_joined || self.calls.action.is_outstanding())
     }
 
-    /// Resumes after an agent restart, from the ledger and the observed processes.
+    /// Resumes the change after a restart of the agent, from the ledger and the observed processes.
     pub(crate) fn resume(&mut self, now: Timestamp) {
         self.resume_batches();
         self.enter_step(now);
@@ -97,15 +103,15 @@ impl Host {
         let stuck = matches!(change.phase, Phase::Stuck { .. });
 
         match (change.phase.step(), liveness) {
-            (Some(Step::Starting), Some(Liveness::Running)) => self.wait.acted_at = Some(now),
-            (Some(Step::Starting), Some(Liveness::Exited(_))) if exit_observed && !stuck => {
+            (Some(ChangeStep::Starting), Some(Liveness::Running)) => self.wait.acted_at = Some(now),
+            (Some(ChangeStep::Starting), Some(Liveness::Exited(_))) if exit_observed && !stuck => {
                 self.wait.acted_at = Some(now);
             }
             (
-                Some(Step::Probing | Step::Joining | Step::Soaking),
+                Some(ChangeStep::Probing | ChangeStep::Joining | ChangeStep::Soaking),
                 Some(Liveness::Missing | Liveness::Exited(_)),
             ) if !exit_observed || stuck => {
-                self.proceed(Outcome::Gone, now);
+                self.proceed(StepOutcome::Gone, now);
             }
             (None, Some(Liveness::Missing | Liveness::Exited(_)))
                 if self.revert_path(change).restores()
@@ -117,8 +123,8 @@ impl Host {
         }
     }
 
-    fn conditions(&self, change: &Change) -> Conditions {
-        Conditions {
+    fn conditions(&self, change: &Change) -> ChangeConditions {
+        ChangeConditions {
             has_balancer: self.setup.has_balancer,
             park: change.park,
             has_goal: change.goal.is_some(),
@@ -129,18 +135,18 @@ impl Host {
     }
 
     /// Applies a step's outcome: enters the next phase, or ends the change.
-    pub(crate) fn proceed(&mut self, outcome: Outcome, now: Timestamp) {
+    pub(crate) fn proceed(&mut self, outcome: StepOutcome, now: Timestamp) {
         let outcome = self.pause_rollback(&outcome, now).unwrap_or(outcome);
         let Some(change) = self.ledger.change.clone() else { return };
         let outcome = change.escalate(outcome, self.revert_path(&change));
         if change.for_system {
             self.record_suspension_failure(&outcome);
         }
-        if (change.phase.step(), &outcome) == (Some(Step::Stopping), &Outcome::Done) {
+        if (change.phase.step(), &outcome) == (Some(ChangeStep::Stopping), &StepOutcome::Done) {
             self.return_to_side_a(&change);
         }
         if let Some(phase) = change.restart_after(&outcome) {
-            return self.move_to(phase, &change, Outcome::Gone, now);
+            return self.move_to(phase, &change, StepOutcome::Gone, now);
         }
         match change.phase.after(outcome.clone(), self.conditions(&change)) {
             Ok(Next::Phase(phase)) => {
@@ -152,14 +158,15 @@ impl Host {
         }
     }
 
-    fn move_to(&mut self, phase: Phase, change: &Change, outcome: Outcome, now: Timestamp) {
+    /// Enters `phase`, and queues the reports that tell the fleet about it.
+    fn move_to(&mut self, phase: Phase, change: &Change, outcome: StepOutcome, now: Timestamp) {
         let fence = change.fence;
         let kind = change.kind_of(&phase);
         let mut reported_phase = change.reported_phase;
         let tail = Some((change.process_fence(), false));
         let was_stuck = matches!(change.phase, Phase::Stuck { .. });
 
-        if let Outcome::Failed(failure) = outcome {
+        if let StepOutcome::Failed(failure) = outcome {
             if change.phase.is_updating() {
                 self.push_report(Report::Failed { fence, failure: failure.clone() }, tail, now);
                 reported_phase = PhaseKind::Reverting;
@@ -189,13 +196,14 @@ impl Host {
 
         let phase = self.reverse_overlap(change, phase, now);
         if let Some(change) = &mut self.ledger_mut().change {
-            change.rejoins.take_if(|_| phase.step() == Some(Step::Starting));
+            change.rejoins.take_if(|_| phase.step() == Some(ChangeStep::Starting));
             change.reported_phase = reported_phase;
             change.enter(phase);
         }
         self.enter_step(now);
     }
 
+    /// Ends the change, and queues the report that frees the upgrade lock.
     fn finish(&mut self, ending: Ending, change: Change, now: Timestamp) {
         let fence = change.fence;
         let revert_path = self.revert_path(&change);
@@ -228,7 +236,8 @@ impl Host {
         if !change.order.replaces()
             && (is_queued || self.reported_overlap() != Some(&self.overlap()))
         {
-            // Report this before the slot is released, so that the planner knows about the drain.
+            // The planner must know that the other side is still draining before the upgrade lock
+            // is freed.
             self.push_report(Report::Overlap(self.overlap()), None, now);
         }
         if !change.for_system {
@@ -242,23 +251,29 @@ impl Host {
     /// Resets the per-step state and schedules the step's calls.
     pub(crate) fn enter_step(&mut self, now: Timestamp) {
         self.begin_wait(now);
-        if self.step() == Some(Step::Starting) {
+        if self.step() == Some(ChangeStep::Starting) {
             self.end_grace_period();
         }
         let Some(change) = &self.ledger.change else { return };
         let stuck = matches!(change.phase, Phase::Stuck { .. });
         match change.phase.step() {
-            Some(Step::Checking) => self.calls.target_health.schedule(now),
+            Some(ChangeStep::Checking) => self.calls.target_health.schedule(now),
             // For a parked host, `next_action` returns `None`.
-            Some(Step::Leaving | Step::Stopping | Step::Starting | Step::Joining) | None => {
+            Some(
+                ChangeStep::Leaving
+                | ChangeStep::Stopping
+                | ChangeStep::Starting
+                | ChangeStep::Joining,
+            )
+            | None => {
                 self.calls.action.schedule(now);
             }
-            Some(Step::Probing) => self.calls.probe.schedule(now),
-            Some(Step::Soaking) => {
+            Some(ChangeStep::Probing) => self.calls.probe.schedule(now),
+            Some(ChangeStep::Soaking) => {
                 self.calls.probe.schedule(now);
                 self.calls.target_health.schedule(now);
             }
-            Some(Step::Settling | Step::Idle) => {}
+            Some(ChangeStep::Settling | ChangeStep::Idle) => {}
         }
         if stuck && self.expected_process().is_some() {
             self.calls.keep_running.schedule(now);
@@ -271,9 +286,9 @@ impl Host {
             .ledger
             .change
             .as_ref()
-            .is_some_and(|change| change.phase.step() == Some(Step::Starting));
-        // Read the previous process's output first, because the next process logs under the same
-        // fence.
+            .is_some_and(|change| change.phase.step() == Some(ChangeStep::Starting));
+        // A start waits until the previous process's output has been read, because the next process
+        // logs under the same fence.
         if !self.calls.action.is_due(now) || (starts && self.reads_tail(now)) {
             return;
         }
@@ -284,28 +299,29 @@ impl Host {
         self.emit_front(effect);
     }
 
+    /// The current step's call to the balancer or the keeper, if the step has one.
     fn next_action(&self, ticket: Ticket) -> Option<Effect> {
         let Some(change) = &self.ledger.change else { return self.returning_action(ticket) };
         let fence = change.fence;
         let has_balancer = self.setup.has_balancer;
         match change.phase.step() {
-            Some(Step::Leaving) => {
+            Some(ChangeStep::Leaving) => {
                 // A host can stay parked for a long time, so its release is verified when it is
                 // admitted.
                 let target = if change.park { None } else { self.target(change) };
                 let next = target.map(|release| release.id.clone());
                 has_balancer.then_some(Effect::Leave { ticket, next })
             }
-            Some(Step::Stopping) => {
+            Some(ChangeStep::Stopping) => {
                 let close_socket = change.park || self.target(change).is_none();
                 Some(Effect::Stop { ticket, fence, grace: self.policy().stop_grace, close_socket })
             }
-            Some(Step::Starting) => Some(Effect::VerifyAndStart {
+            Some(ChangeStep::Starting) => Some(Effect::VerifyAndStart {
                 ticket,
                 fence,
                 release: self.target(change)?.clone(),
             }),
-            Some(Step::Joining) => has_balancer.then_some(Effect::Join { ticket }),
+            Some(ChangeStep::Joining) => has_balancer.then_some(Effect::Join { ticket }),
             None if matches!(change.phase, Phase::Aborting { .. }) => {
                 has_balancer.then_some(Effect::Join { ticket })
             }
@@ -326,7 +342,8 @@ impl Host {
             Ok(observed) => {
                 self.record_observation(observed, now);
                 self.calls.action.succeeded();
-                // Outside a change, it would mean that the next process has joined the balancer.
+                // Outside a change, a set `acted_at` would mean that the next process has joined
+                // the balancer.
                 self.wait.acted_at = self.ledger.change.is_some().then_some(now);
             }
             Err(denied) => self.on_denied("stop", denied, now),
@@ -356,8 +373,8 @@ impl Host {
         }
     }
 
-    /// Handles an error from the supervisor or the store. A permanent error fails the step; others
-    /// are retried until its deadline.
+    /// Handles an error from the keeper or the store. A permanent error fails the step. After any
+    /// other error, the call is retried until the step's deadline.
     fn on_denied(&mut self, operation: &str, denied: Denied, now: Timestamp) {
         let (caused_by_release, is_permanent, reason) = match denied {
             Denied::Stale { newest } => (

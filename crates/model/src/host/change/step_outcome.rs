@@ -1,12 +1,16 @@
-//! Decides from the observations whether the current step has succeeded, has failed, or must keep
-//! waiting.
+//! Decides from the observations whether the current step of a change has succeeded, has failed, or
+//! must keep waiting.
+//!
+//! `steps.rs` has the order of the steps and their deadlines. Each `evaluate_` function here judges
+//! one step, and returns `None` to keep waiting. Each failure has a `Cause`: the release, or the
+//! infrastructure. Only the first counts against the release (P6).
 
 use crate::{
     Fence, ReleaseId, Timestamp,
     fleet::{Cause, ChangeGrant},
     host::{
-        Change, Exit, Host, Phase, Step, TargetHealth,
-        change::{Outcome, RevertPath},
+        Change, ChangeStep, Exit, HostMachine, Phase, TargetHealth,
+        change::{RevertPath, StepOutcome},
         format_duration,
         observation::{Liveness, describe_target_health},
         retries::Call,
@@ -16,25 +20,26 @@ use crate::{
 /// The number of consecutive probe failures that fail a soak.
 pub(crate) const SOAK_PROBE_FAILURES: u32 = 2;
 /// The number of consecutive out-of-service readings that fail a soak, about five seconds' worth.
-/// This gives the balancer time to see the host recover from a stall that was too short to detect.
+/// In that time, the balancer can see the host recover from a stall that was too short to detect.
 const SOAK_BAD_READINGS: u32 = 10;
-/// The total number of out-of-service readings that fail a soak. Each pauses the timer, so a
-/// flapping host needs a limit.
+/// The total number of out-of-service readings that fail a soak. Each such reading pauses the
+/// soak's timer, so without this limit a flapping host would soak forever.
 const SOAK_BAD_READINGS_TOTAL: u32 = 60;
 const PROBE_NOT_RUN: &str = "the probe could not be made";
 
 impl Change {
-    /// Like [`Change::failed`], for a failure that a second copy of the service cannot explain.
-    fn failed_without_hint(&self, cause: Cause, reason: String) -> Outcome {
+    /// Builds a failure like [`Change::failed`], but without the hint that a second copy of the
+    /// service may have caused it.
+    fn failed_without_hint(&self, cause: Cause, reason: String) -> StepOutcome {
         let mut outcome = self.failed(cause, String::new());
-        if let Outcome::Failed(failure) = &mut outcome {
+        if let StepOutcome::Failed(failure) = &mut outcome {
             failure.reason = reason;
         }
         outcome
     }
 }
 
-impl Host {
+impl HostMachine {
     /// The release that should be running now, and its fence if a specific one is required.
     pub(crate) fn expected_process(&self) -> Option<(ReleaseId, Option<Fence>)> {
         let Some(change) = &self.ledger.change else {
@@ -45,7 +50,10 @@ impl Host {
                 change.from.as_ref().map(|release| (release.id.clone(), None))
             }
             phase
-                if matches!(phase.step(), Some(Step::Probing | Step::Joining | Step::Soaking)) =>
+                if matches!(
+                    phase.step(),
+                    Some(ChangeStep::Probing | ChangeStep::Joining | ChangeStep::Soaking)
+                ) =>
             {
                 self.target(change).map(|release| (release.id.clone(), change.required_fence()))
             }
@@ -53,7 +61,7 @@ impl Host {
         }
     }
 
-    /// The latest version of the change's grant.
+    /// The change's upgrade lock, as the host's latest assignment shows it.
     pub(super) fn grant_of(&self, change: &Change) -> Option<&ChangeGrant> {
         self.assigned.as_ref()?.1.change.as_ref().filter(|grant| grant.fence == change.fence)
     }
@@ -68,40 +76,40 @@ impl Host {
     }
 
     /// The outcome of the current step, or `None` while it is in progress.
-    pub(crate) fn step_outcome(&self, now: Timestamp) -> Option<Outcome> {
+    pub(crate) fn step_outcome(&self, now: Timestamp) -> Option<StepOutcome> {
         let change = self.ledger.change.as_ref()?;
         if self.must_roll_back(change) {
-            return Some(Outcome::TurnBack);
+            return Some(StepOutcome::TurnBack);
         }
         self.check_updated_instances(change, now)
             .or_else(|| self.evaluate_step(change, now))
             .or_else(|| self.check_surviving_batch(change, now))
     }
 
-    fn evaluate_step(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_step(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
         match &change.phase {
-            Phase::Parked => (!change.park).then_some(Outcome::Admitted),
+            Phase::Parked => (!change.park).then_some(StepOutcome::Admitted),
             Phase::Aborting { .. } => self.evaluate_aborting(change, now),
             Phase::Updating { step }
             | Phase::Reverting { step, .. }
             | Phase::Stuck { step, .. } => match step {
-                Step::Checking => self.evaluate_checking(change, now),
-                Step::Leaving => self.evaluate_leaving(change, now),
-                Step::Settling => {
-                    (self.policy().settle <= self.wait.elapsed(now)).then_some(Outcome::Done)
-                }
-                Step::Stopping => self.evaluate_stopping(change, now),
-                Step::Starting => self.evaluate_starting(change, now),
-                Step::Probing => self
+                ChangeStep::Checking => self.evaluate_checking(change, now),
+                ChangeStep::Leaving => self.evaluate_leaving(change, now),
+                ChangeStep::Settling => (self.step_limit(ChangeStep::Settling)
+                    <= self.wait.elapsed(now))
+                .then_some(StepOutcome::Done),
+                ChangeStep::Stopping => self.evaluate_stopping(change, now),
+                ChangeStep::Starting => self.evaluate_starting(change, now),
+                ChangeStep::Probing => self
                     .check_liveness(change, now)
                     .unwrap_or_else(|| self.evaluate_probing(change, now)),
-                Step::Joining => self
+                ChangeStep::Joining => self
                     .check_liveness(change, now)
                     .unwrap_or_else(|| self.evaluate_joining(change, now)),
-                Step::Soaking => self
+                ChangeStep::Soaking => self
                     .check_liveness(change, now)
                     .unwrap_or_else(|| self.evaluate_soaking(change, now)),
-                Step::Idle => None,
+                ChangeStep::Idle => None,
             },
         }
     }
@@ -114,30 +122,30 @@ impl Host {
         }
         let requested =
             change.phase.is_updating() && self.grant_of(change).is_some_and(|grant| grant.revert);
-        let is_before_stop = change.phase.step().is_some_and(|step| step < Step::Stopping);
+        let is_before_stop = change.phase.step().is_some_and(|step| step < ChangeStep::Stopping);
         let can_abort = is_before_stop && !change.has_stopped_batch();
         requested && (can_abort || !revert_path.is_barred())
     }
 
     /// Whether the step's deadline has passed, but the last result predates it and so cannot decide
-    /// the step. A failing balancer API is not waited for. A probe that cannot run has its own
-    /// timeout.
+    /// the step. The host does not wait for a balancer whose API is failing. A probe that cannot
+    /// run has its own timeout.
     fn needs_final_check(&self, change: &Change, now: Timestamp) -> bool {
         let Some(limit) = self.limit().filter(|limit| self.has_elapsed(*limit, now)) else {
             return false;
         };
         match change.phase.step() {
-            // The call has its own timeout. Verifying a large release is slow, and the response may
-            // already be queued.
-            Some(Step::Starting | Step::Stopping) => self.calls.action.is_in_flight(),
-            Some(Step::Probing) => !self.wait.checked_after(self.wait.probed_at, limit),
-            Some(Step::Checking | Step::Leaving | Step::Joining) => {
+            // A start or stop in flight has its own timeout. Verifying a large release is slow, and
+            // the response may already be queued.
+            Some(ChangeStep::Starting | ChangeStep::Stopping) => self.calls.action.is_in_flight(),
+            Some(ChangeStep::Probing) => !self.wait.checked_after(self.wait.probed_at, limit),
+            Some(ChangeStep::Checking | ChangeStep::Leaving | ChangeStep::Joining) => {
                 self.calls.target_health.fault().is_none()
                     && !self.wait.checked_after(self.wait.read_at, limit)
             }
             // Out-of-service readings keep their normal interval: they add up to a failure, so they
             // must be spread over time.
-            Some(Step::Soaking) => {
+            Some(ChangeStep::Soaking) => {
                 self.is_in_service() && !self.wait.checked_after(self.wait.read_at, limit)
             }
             _ => false,
@@ -150,7 +158,7 @@ impl Host {
             return;
         };
         if self.needs_final_check(change, now) {
-            let probing = change.phase.step() == Some(Step::Probing);
+            let probing = change.phase.step() == Some(ChangeStep::Probing);
             let check = if probing { &mut self.calls.probe } else { &mut self.calls.target_health };
             // A failing call keeps its backoff. The retry serves as the final check.
             if check.fault().is_none() {
@@ -159,20 +167,20 @@ impl Host {
         }
     }
 
-    fn evaluate_checking(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_checking(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
         if !self.setup.has_balancer {
-            return Some(Outcome::Done);
+            return Some(StepOutcome::Done);
         }
         if self.wait.health_query_ok {
             let absent = self.latest.target_health == Some(TargetHealth::Absent);
-            return Some(if absent { Outcome::Done } else { Outcome::Registered });
+            return Some(if absent { StepOutcome::Done } else { StepOutcome::Registered });
         }
         self.check_drain_deadline(change, now)
     }
 
-    fn evaluate_leaving(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_leaving(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
         if !self.setup.has_balancer {
-            return Some(Outcome::Done);
+            return Some(StepOutcome::Done);
         }
         let drained = match &self.latest.target_health {
             Some(TargetHealth::Absent) => true,
@@ -180,21 +188,21 @@ impl Host {
             Some(TargetHealth::Draining) => self.nothing_runs(),
             _ => false,
         };
-        // Polling begins only after the attempt to deregister, so a reading in this step implies
-        // that attempt.
+        // The host polls the balancer only after it has tried to deregister, so a reading in this
+        // step cannot predate that attempt.
         if self.wait.health_query_ok && drained {
-            return Some(Outcome::Done);
+            return Some(StepOutcome::Done);
         }
         if let (Phase::Updating { .. }, Some(denial)) = (&change.phase, &self.wait.denied) {
-            return Some(Outcome::GaveUp(denial.reason.clone()));
+            return Some(StepOutcome::GaveUp(denial.reason.clone()));
         }
         self.check_drain_deadline(change, now)
     }
 
     /// Handles a drain timeout. An update aborts, because the old release can rejoin. A rollback
     /// keeps waiting, unless no process is left to drain.
-    fn check_drain_deadline(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        let limit = self.drain_limit();
+    fn check_drain_deadline(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
+        let limit = self.step_limit(ChangeStep::Leaving);
         if !self.has_elapsed(limit, now) || self.needs_final_check(change, now) {
             return None;
         }
@@ -211,19 +219,19 @@ impl Host {
                     .unwrap_or("no answer from the balancer")
                     .to_owned(),
             };
-            return Some(Outcome::GaveUp(format!(
+            return Some(StepOutcome::GaveUp(format!(
                 "the drain was not over at its deadline of {}: {state}",
                 format_duration(limit)
             )));
         }
-        self.nothing_runs().then_some(Outcome::Done)
+        self.nothing_runs().then_some(StepOutcome::Done)
     }
 
-    fn evaluate_stopping(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_stopping(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
         if self.wait.acted_at.is_some() {
-            return (!self.awaits_other(change)).then_some(Outcome::Done);
+            return (!self.awaits_other(change)).then_some(StepOutcome::Done);
         }
-        let limit = self.stop_limit();
+        let limit = self.step_limit(ChangeStep::Stopping);
         if self.has_elapsed(limit, now)
             && !change.is_stuck()
             && !self.needs_final_check(change, now)
@@ -235,7 +243,7 @@ impl Host {
         self.check_denial(change)
     }
 
-    fn check_denial(&self, change: &Change) -> Option<Outcome> {
+    fn check_denial(&self, change: &Change) -> Option<StepOutcome> {
         if change.is_stuck() {
             return None;
         }
@@ -244,19 +252,19 @@ impl Host {
         Some(change.failed_without_hint(cause, denial.reason.clone()))
     }
 
-    fn evaluate_starting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        let Some(wanted) = self.target(change) else { return Some(Outcome::Done) };
+    fn evaluate_starting(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
+        let Some(wanted) = self.target(change) else { return Some(StepOutcome::Done) };
         if self.wait.acted_at.is_some() {
             return match self.liveness(&wanted.id, change.required_fence()) {
-                Liveness::Running => Some(Outcome::Done),
-                Liveness::Exited(_) if change.is_stuck() => Some(Outcome::Done),
+                Liveness::Running => Some(StepOutcome::Done),
+                Liveness::Exited(_) if change.is_stuck() => Some(StepOutcome::Done),
                 Liveness::Exited(exit) => Some(self.exited(change, exit, now)),
-                Liveness::Missing if change.is_stuck() => Some(Outcome::Gone),
+                Liveness::Missing if change.is_stuck() => Some(StepOutcome::Gone),
                 Liveness::Missing => Some(missing_process(change)),
                 Liveness::Unconfirmed => self.check_unconfirmed(change, now),
             };
         }
-        let limit = self.policy().deadlines.healthy;
+        let limit = self.step_limit(ChangeStep::Starting);
         if self.has_elapsed(limit, now)
             && !change.is_stuck()
             && !self.needs_final_check(change, now)
@@ -272,23 +280,23 @@ impl Host {
 
     /// Returns `None` if the process is running, `Some(None)` to keep waiting, and otherwise the
     /// step's outcome.
-    fn check_liveness(&self, change: &Change, now: Timestamp) -> Option<Option<Outcome>> {
+    fn check_liveness(&self, change: &Change, now: Timestamp) -> Option<Option<StepOutcome>> {
         let wanted = self.target(change)?;
-        let probing = change.phase.step() == Some(Step::Probing);
+        let probing = change.phase.step() == Some(ChangeStep::Probing);
         match self.liveness(&wanted.id, change.required_fence()) {
             Liveness::Running => None,
             Liveness::Unconfirmed => Some(self.check_unconfirmed(change, now)),
             // The keeper will restart the process.
             Liveness::Exited(_) if change.is_stuck() && probing => Some(None),
             Liveness::Exited(exit) => Some(Some(self.exited(change, exit, now))),
-            Liveness::Missing if change.is_stuck() => Some(Some(Outcome::Gone)),
+            Liveness::Missing if change.is_stuck() => Some(Some(StepOutcome::Gone)),
             Liveness::Missing => Some(Some(missing_process(change))),
         }
     }
 
     /// Builds the failure for a process exit. The release is not blamed if the host has just
     /// stalled, because a stall can break a connection and so cause the exit.
-    fn exited(&self, change: &Change, exit: Exit, now: Timestamp) -> Outcome {
+    fn exited(&self, change: &Change, exit: Exit, now: Timestamp) -> StepOutcome {
         let stalls = &self.wait.stalls;
         let reason = format!("{}{}", self.describe_process_exit(exit), stalls.suffix());
         self.failed(change, self.cause_of_exit(exit, now), reason)
@@ -302,7 +310,7 @@ impl Host {
         call: &Call,
         problem: &str,
         now: Timestamp,
-    ) -> Option<Outcome> {
+    ) -> Option<StepOutcome> {
         let limit = self.policy().deadlines.healthy;
         let since = call.failing_since()?;
         if change.is_stuck() || now.since(since) < limit {
@@ -318,12 +326,12 @@ impl Host {
     /// is not needed.
     pub(crate) fn probe_error_deadline(&self) -> Option<Timestamp> {
         let change = self.ledger.change.as_ref().filter(|change| !change.is_stuck())?;
-        let probes = matches!(change.phase.step(), Some(Step::Probing | Step::Soaking));
+        let probes = matches!(change.phase.step(), Some(ChangeStep::Probing | ChangeStep::Soaking));
         let since = self.calls.probe.failing_since()?;
         if probes { Some(since + self.policy().deadlines.healthy) } else { None }
     }
 
-    fn check_unconfirmed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn check_unconfirmed(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
         self.check_failing_call(
             change,
             &self.calls.observe,
@@ -332,16 +340,16 @@ impl Host {
         )
     }
 
-    fn evaluate_probing(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_probing(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
         if !self.setup.probe || self.wait.probe_passes > 0 {
-            return Some(Outcome::Done);
+            return Some(StepOutcome::Done);
         }
         if let Some(outcome) =
             self.check_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now)
         {
             return Some(outcome);
         }
-        let limit = self.policy().deadlines.healthy;
+        let limit = self.step_limit(ChangeStep::Probing);
         if !self.has_elapsed(limit, now) || change.is_stuck() || self.needs_final_check(change, now)
         {
             return None;
@@ -359,7 +367,7 @@ impl Host {
         Some(change.failed(cause, reason))
     }
 
-    fn evaluate_joining(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_joining(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
         if !(self.wait.health_query_ok && self.wait.acted_at.is_some()) {
             // Balancer API errors do not count against the release. If the new port is rejected
             // permanently, fail the step while the old side still serves.
@@ -369,9 +377,9 @@ impl Host {
 
         let target_health = self.latest.target_health.as_ref()?;
         if *target_health == TargetHealth::InService {
-            return Some(Outcome::Done);
+            return Some(StepOutcome::Done);
         }
-        let limit = self.policy().deadlines.join;
+        let limit = self.step_limit(ChangeStep::Joining);
         let timed_out = self.has_elapsed(limit, now) && !self.is_unused(now);
         if !timed_out || change.is_stuck() || self.needs_final_check(change, now) {
             return None;
@@ -387,7 +395,7 @@ impl Host {
         Some(change.failed(stalls.attribute(target_health.cause(), limit, now), reason))
     }
 
-    fn evaluate_soaking(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_soaking(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
         if let Some(failed) = self.check_soak_failure(change, now) {
             return Some(failed);
         }
@@ -396,13 +404,13 @@ impl Host {
         let deadlines = &self.policy().deadlines;
         let healthy =
             !self.setup.probe || (self.wait.probe_passes > 0 && self.calls.probe.fault().is_none());
-        // Require a reading from the end of the soak. Earlier ones may be stale, even from before
-        // the host deregistered.
+        // The soak needs a reading of the balancer from its end. Earlier readings may be stale,
+        // even from before the host deregistered.
         let has_final_reading =
             !self.setup.has_balancer || self.wait.checked_after(self.wait.read_at, self.soak());
         if self.has_soaked(now) && healthy && has_final_reading && self.is_in_service() {
             let is_proven = !self.is_first_overlap() || self.has_outlived_other(now);
-            return (!self.other_is_registered() && is_proven).then_some(Outcome::Done);
+            return (!self.other_is_registered() && is_proven).then_some(StepOutcome::Done);
         }
 
         let timeout = self.soak() + deadlines.healthy.max(deadlines.join);
@@ -413,7 +421,7 @@ impl Host {
         self.check_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now)
     }
 
-    fn check_soak_failure(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn check_soak_failure(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
         let stalls = &self.wait.stalls;
         let deadlines = &self.policy().deadlines;
         if self.wait.probe_failures >= SOAK_PROBE_FAILURES
@@ -453,19 +461,20 @@ impl Host {
         self.has_elapsed(self.soak(), now)
     }
 
-    /// Whether the last reading in this wait was in service. Always true for a headless service.
+    /// Whether the balancer's last reading in this step showed the host in service. A service
+    /// without a balancer always counts as in service.
     pub(crate) fn is_in_service(&self) -> bool {
         !self.setup.has_balancer || (self.wait.health_query_ok && self.wait.not_in_service == 0)
     }
 
     /// The outcome when the expected process is not running.
-    pub(crate) fn missing_outcome(&self) -> Outcome {
-        if self.nothing_runs() { Outcome::Gone } else { Outcome::Occupied }
+    pub(crate) fn missing_outcome(&self) -> StepOutcome {
+        if self.nothing_runs() { StepOutcome::Gone } else { StepOutcome::Occupied }
     }
 
-    fn evaluate_aborting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    fn evaluate_aborting(&self, change: &Change, now: Timestamp) -> Option<StepOutcome> {
         match self.revert_path(change) {
-            RevertPath::Empty => return Some(Outcome::Done),
+            RevertPath::Empty => return Some(StepOutcome::Done),
             // The host rejoins the balancer, but starts no process.
             RevertPath::Unlisted | RevertPath::Barred { .. } => {}
             RevertPath::StillServing(_) | RevertPath::Rejoin(_) | RevertPath::Restart => {
@@ -480,20 +489,21 @@ impl Host {
         }
 
         if !self.setup.has_balancer {
-            return Some(Outcome::Done);
+            return Some(StepOutcome::Done);
         }
         // A host that was already out of service need not recover now. Its availability is reported
-        // afterwards. It must be registered, however long that takes, because a steady host
-        // does not register itself.
+        // afterwards. But the host must be registered, however long that takes, because a steady
+        // host does not register itself.
         let is_registered = self.wait.acted_at.is_some();
         let waited = self.has_elapsed(self.policy().deadlines.join, now)
             && self.wait.health_query_ok
             && is_registered;
-        // Polling begins only after the attempt to register.
-        (waited || self.is_in_service()).then_some(Outcome::Done)
+        // The host polls the balancer only after it has tried to register, so the reading cannot
+        // predate that attempt.
+        (waited || self.is_in_service()).then_some(StepOutcome::Done)
     }
 }
 
-fn missing_process(change: &Change) -> Outcome {
+fn missing_process(change: &Change) -> StepOutcome {
     change.failed(Cause::Infrastructure, "the supervisor no longer runs it".to_owned())
 }

@@ -6,7 +6,7 @@
 use crate::{
     Fence, Timestamp,
     fleet::{Availability, ChangeGrant, Report},
-    host::{Host, Phase, change::Outcome},
+    host::{HostMachine, Phase, change::StepOutcome},
 };
 
 /// The system machine's last request.
@@ -47,7 +47,7 @@ pub struct ServiceStatus {
     pub failure: Option<String>,
 }
 
-impl Host {
+impl HostMachine {
     /// The service's status for the system machine.
     #[must_use]
     pub fn status(&self) -> ServiceStatus {
@@ -128,10 +128,10 @@ impl Host {
         is_step && self.ledger.change.as_ref().is_some_and(|change| change.for_system)
     }
 
-    pub(crate) fn record_suspension_failure(&mut self, outcome: &Outcome) {
+    pub(crate) fn record_suspension_failure(&mut self, outcome: &StepOutcome) {
         let reason = match outcome {
-            Outcome::Failed(failure) => &failure.reason,
-            Outcome::GaveUp(reason) => reason,
+            StepOutcome::Failed(failure) => &failure.reason,
+            StepOutcome::GaveUp(reason) => reason,
             _ => return,
         };
         self.suspension.failure.get_or_insert_with(|| reason.clone());

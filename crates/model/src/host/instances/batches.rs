@@ -13,8 +13,8 @@ use crate::{
     Timestamp,
     fleet::{Cause, ChangeGrant},
     host::{
-        Change, Exit, Host, Phase, Process, Step, TargetHealth,
-        change::{Outcome, RevertPath},
+        Change, ChangeStep, Exit, HostMachine, Phase, Process, TargetHealth,
+        change::{RevertPath, StepOutcome},
     },
 };
 
@@ -83,9 +83,9 @@ impl Change {
 
     /// Turns an abandoned drain into a failure if the new release was already started, because that
     /// needs a rollback.
-    pub(crate) fn escalate(&self, outcome: Outcome, revert_path: RevertPath) -> Outcome {
+    pub(crate) fn escalate(&self, outcome: StepOutcome, revert_path: RevertPath) -> StepOutcome {
         match outcome {
-            Outcome::GaveUp(reason)
+            StepOutcome::GaveUp(reason)
                 if self.has_stopped_batch() || self.must_finish_drain(revert_path) =>
             {
                 self.failed(Cause::Infrastructure, reason)
@@ -110,7 +110,7 @@ impl Change {
     }
 }
 
-impl Host {
+impl HostMachine {
     pub(crate) fn batches(&self) -> Option<&Batches> {
         self.ledger.change.as_ref()?.batches.as_ref()
     }
@@ -171,39 +171,44 @@ impl Host {
         &mut self,
         change: &Change,
         next: Phase,
-        outcome: &Outcome,
+        outcome: &StepOutcome,
         now: Timestamp,
     ) -> Phase {
         let Some(mut batches) = change.batches.clone() else { return next };
         let before = change.phase.step();
         let after = next.step();
         let restores = self.revert_path(change).restores();
-        let is_batch_done = *outcome == Outcome::Done
-            && (Some(Step::Soaking) <= after || before == Some(Step::Soaking));
+        let is_batch_done = *outcome == StepOutcome::Done
+            && (Some(ChangeStep::Soaking) <= after || before == Some(ChangeStep::Soaking));
         let step = match after {
             _ if change.phase.is_updating() && !next.is_updating() => {
                 self.plan_rollback(change, &mut batches, after, now)
             }
             // Soak each batch, because a crash-looping old release passes its probe after each
             // restart.
-            Some(Step::Soaking) if change.is_stuck() && restores && change.has_pending() => after,
+            Some(ChangeStep::Soaking) if change.is_stuck() && restores && change.has_pending() => {
+                after
+            }
             // The batch that `plan_rollback` left running has failed too.
-            Some(Step::Probing)
-                if self.target(change).is_none() && matches!(outcome, Outcome::Failed(_)) =>
+            Some(ChangeStep::Probing)
+                if self.target(change).is_none() && matches!(outcome, StepOutcome::Failed(_)) =>
             {
-                Some(Step::Checking)
+                Some(ChangeStep::Checking)
             }
             _ if change.has_pending() && is_batch_done => {
                 batches.advance(&self.unhealthy());
-                Some(Step::Leaving)
+                Some(ChangeStep::Leaving)
             }
             // Skip the soak, because it would end the change as successfully rolled back.
-            Some(Step::Soaking) if self.target(change).is_none() => Some(Step::Idle),
-            Some(Step::Soaking) => {
+            Some(ChangeStep::Soaking) if self.target(change).is_none() => Some(ChangeStep::Idle),
+            Some(ChangeStep::Soaking) => {
                 batches.merge();
                 after
             }
-            _ if before == Some(Step::Soaking) && batches.covers_all() && !self.is_all_down() => {
+            _ if before == Some(ChangeStep::Soaking)
+                && batches.covers_all()
+                && !self.is_all_down() =>
+            {
                 // A rollback has failed its soak, or a process was lost. The healthy instances stay
                 // in service.
                 let unhealthy = self.unhealthy();
@@ -213,18 +218,19 @@ impl Host {
             }
             _ => after,
         };
-        let was_stopped =
-            before == Some(Step::Stopping) && step.is_none_or(|step| Step::Stopping < step);
+        let was_stopped = before == Some(ChangeStep::Stopping)
+            && step.is_none_or(|step| ChangeStep::Stopping < step);
         // All instances of the batch must be stopped before it can start.
-        let is_occupied = step == Some(Step::Starting)
+        let is_occupied = step == Some(ChangeStep::Starting)
             && !was_stopped
             && !batches.current.is_subset(&self.down());
-        if next.is_updating() && step == Some(Step::Stopping) {
+        if next.is_updating() && step == Some(ChangeStep::Stopping) {
             batches.touched.extend(&batches.current);
         }
-        let next = next.with_step(if is_occupied { Some(Step::Leaving) } else { step });
+        let next = next.with_step(if is_occupied { Some(ChangeStep::Leaving) } else { step });
         // Once all instances are stopped, the change continues without batches.
-        let ends = batches.covers_all() && (was_stopped || next.step() == Some(Step::Starting));
+        let ends =
+            batches.covers_all() && (was_stopped || next.step() == Some(ChangeStep::Starting));
         self.set_batches((!ends).then_some(batches));
         next
     }
@@ -235,12 +241,12 @@ impl Host {
         &self,
         change: &Change,
         batches: &mut Batches,
-        step: Option<Step>,
+        step: Option<ChangeStep>,
         now: Timestamp,
-    ) -> Option<Step> {
+    ) -> Option<ChangeStep> {
         if self.is_all_down() {
             batches.merge();
-            return Some(Step::Leaving);
+            return Some(ChangeStep::Leaving);
         }
         let unhealthy = self.unhealthy();
         let broken = self.broken();
@@ -248,19 +254,19 @@ impl Host {
         // Without a release to go back to, only the instances that failed are stopped.
         batches.pending =
             if restores { &batches.touched | &broken } else { &batches.touched & &unhealthy };
-        if change.phase.step() == Some(Step::Soaking) {
+        if change.phase.step() == Some(ChangeStep::Soaking) {
             batches.advance(&unhealthy);
-            return if batches.current.is_empty() { Some(Step::Idle) } else { step };
+            return if batches.current.is_empty() { Some(ChangeStep::Idle) } else { step };
         }
         batches.pending = &batches.pending - &batches.current;
         let only_deregistered = batches.current.is_disjoint(&batches.touched);
         // Without a fallback, leave the updated batch running if the failed instance is in another
         // batch.
         let keeps_running = !restores
-            && Some(Step::Stopping) < change.phase.step()
+            && Some(ChangeStep::Stopping) < change.phase.step()
             && self.check_updated_instances(change, now).is_some();
         if (only_deregistered || keeps_running) && batches.current.is_disjoint(&broken) {
-            Some(Step::Probing)
+            Some(ChangeStep::Probing)
         } else {
             step
         }
@@ -269,17 +275,21 @@ impl Host {
     /// Sets a deadline for a batch that `plan_rollback` left running, and fails the batch if it is
     /// not in service by then. A stuck change has no other deadline, so the pending instances
     /// would otherwise wait forever.
-    pub(crate) fn check_surviving_batch(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+    pub(crate) fn check_surviving_batch(
+        &self,
+        change: &Change,
+        now: Timestamp,
+    ) -> Option<StepOutcome> {
         let batch =
             self.batch().filter(|_| change.is_stuck() && !self.revert_path(change).restores())?;
         let deadlines = &self.policy().deadlines;
         let is_unhealthy =
             matches!(self.latest.target_health, Some(TargetHealth::Unhealthy { .. }));
         let is_overdue = match change.phase.step()? {
-            Step::Probing => {
+            ChangeStep::Probing => {
                 self.wait.probe_failures > 0 && self.has_elapsed(deadlines.healthy, now)
             }
-            Step::Joining => is_unhealthy && self.has_elapsed(deadlines.join, now),
+            ChangeStep::Joining => is_unhealthy && self.has_elapsed(deadlines.join, now),
             _ => return None,
         };
         let has_failed = is_overdue || !batch.is_disjoint(&self.down());
@@ -290,7 +300,11 @@ impl Host {
 
     /// Checks the restored instances before a rollback's next batch. If one has failed, makes it
     /// current again and returns its failure.
-    pub(crate) fn pause_rollback(&mut self, outcome: &Outcome, now: Timestamp) -> Option<Outcome> {
+    pub(crate) fn pause_rollback(
+        &mut self,
+        outcome: &StepOutcome,
+        now: Timestamp,
+    ) -> Option<StepOutcome> {
         let change = self
             .ledger
             .change
@@ -298,13 +312,17 @@ impl Host {
             .filter(|it| self.revert_path(it).restores() && it.has_pending())?;
         let ends_batch = match change.phase {
             Phase::Reverting { step, .. } => {
-                step == if self.setup.has_balancer { Step::Joining } else { Step::Probing }
+                step == if self.setup.has_balancer {
+                    ChangeStep::Joining
+                } else {
+                    ChangeStep::Probing
+                }
             }
-            Phase::Stuck { step, .. } => step == Step::Soaking,
+            Phase::Stuck { step, .. } => step == ChangeStep::Soaking,
             _ => false,
         };
         let mut batches =
-            change.batches.clone().filter(|_| ends_batch && *outcome == Outcome::Done)?;
+            change.batches.clone().filter(|_| ends_batch && *outcome == StepOutcome::Done)?;
         let restored = &(&batches.all() - &batches.pending) - &batches.current;
         let (number, (cause, reason)) = restored
             .into_iter()
@@ -343,7 +361,7 @@ impl Host {
     fn merge_batches(&mut self) {
         if let Some(change) = &mut self.ledger_mut().change {
             change.batches.iter_mut().for_each(Batches::merge);
-            change.enter(change.phase.clone().with_step(Some(Step::Leaving)));
+            change.enter(change.phase.clone().with_step(Some(ChangeStep::Leaving)));
         }
     }
 

@@ -10,8 +10,9 @@ use crate::{
     Timestamp,
     fleet::Cause,
     host::{
-        Change, Effect, Event, Host, Instances, ProbeError, Process, Step, TargetHealth,
-        change::{Outcome, SOAK_PROBE_FAILURES},
+        Change, ChangeStep, Effect, Event, HostMachine, Instances, ProbeError, Process,
+        TargetHealth,
+        change::{SOAK_PROBE_FAILURES, StepOutcome},
         observation::{Liveness, Timeouts, describe_target_health},
         retries::{BALANCER_BACKOFF, Call, KEEPER_BACKOFF},
     },
@@ -49,11 +50,11 @@ fn extend_streak<T>(before: Option<(u32, T)>, last: T) -> (u32, T) {
     (before.map_or(1, |(count, _)| count + 1), last)
 }
 
-impl Host {
+impl HostMachine {
     fn watched(&self) -> Instances {
         match (self.batches(), &self.ledger.change) {
             (Some(batches), _)
-                if self.step() == Some(Step::Soaking) || self.is_batch_draining() =>
+                if self.step() == Some(ChangeStep::Soaking) || self.is_batch_draining() =>
             {
                 batches.all()
             }
@@ -73,7 +74,8 @@ impl Host {
     /// whether to restart it.
     fn is_batch_draining(&self) -> bool {
         let drains = |change: &Change| {
-            change.phase.is_updating() && self.step().is_some_and(|step| step < Step::Stopping)
+            change.phase.is_updating()
+                && self.step().is_some_and(|step| step < ChangeStep::Stopping)
         };
         self.ledger.change.as_ref().is_some_and(drains)
     }
@@ -97,7 +99,8 @@ impl Host {
             if self.setup.probe && monitor.probe.is_due(now) {
                 let ticket = self.ticket();
                 monitor.probe.sent(ticket);
-                self.emit(Effect::Probe { ticket }.only([number].into()));
+                let is_new_release = self.instances_of_new_release().contains(&number);
+                self.emit(Effect::Probe { ticket, is_new_release }.only([number].into()));
             }
             if self.setup.has_balancer && monitor.health.is_due(now) {
                 let ticket = self.ticket();
@@ -122,16 +125,20 @@ impl Host {
 
     /// Probes each instance at once, to find the one that has failed the soak's probe.
     pub(crate) fn probe_instances_now(&mut self, now: Timestamp) {
-        if self.step() == Some(Step::Soaking) {
+        if self.step() == Some(ChangeStep::Soaking) {
             self.monitors.values_mut().for_each(|monitor| monitor.probe.advance(now));
         }
+    }
+
+    fn instances_of_new_release(&self) -> Instances {
+        let batches = self.batches().filter(|_| self.starts_new_release());
+        batches.into_iter().flat_map(|batches| batches.changed()).collect()
     }
 
     /// Handles the event if it is the response to a monitor's call, and returns whether it was.
     pub(crate) fn handle_monitor_response(&mut self, event: &Event, now: Timestamp) -> bool {
         let seed = self.setup.seed;
-        let batches = self.batches().filter(|_| self.starts_new_release());
-        let updated: Instances = batches.into_iter().flat_map(|it| it.changed()).collect();
+        let updated = self.instances_of_new_release();
         self.monitors.iter_mut().any(|(number, monitor)| match event {
             Event::Probed { ticket, result } if monitor.probe.answered(*ticket) => {
                 match result {
@@ -223,7 +230,7 @@ impl Host {
         &self,
         change: &Change,
         now: Timestamp,
-    ) -> Option<Outcome> {
+    ) -> Option<StepOutcome> {
         let stalls = &self.wait.stalls;
         let deadlines = &self.policy().deadlines;
         self.updated_liveness().into_iter().find_map(|(number, liveness)| {

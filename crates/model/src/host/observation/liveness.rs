@@ -2,7 +2,7 @@
 
 use crate::{
     Fence, ReleaseId,
-    host::{Exit, Host, Instances, Observation, Process, observation::describe_exit},
+    host::{Exit, HostMachine, Instances, Observation, Process, observation::describe_exit},
 };
 
 /// The state of the processes that should run.
@@ -16,7 +16,7 @@ pub(crate) enum Liveness {
     Unconfirmed,
 }
 
-impl Host {
+impl HostMachine {
     /// The merged state of the front side's instances.
     pub(crate) fn process(&self) -> Option<&Process> {
         self.front().map(|observed| &observed.process)

@@ -7,8 +7,9 @@ use crate::{
     ReleaseId, Timestamp,
     fleet::Cause,
     host::{
-        Exit, Host, Observation, ObservedFault, ProbeError, Process, Step, TargetHealth, Ticket,
-        observation::{Liveness, StallState, Timeouts},
+        ChangeStep, Exit, HostMachine, Observation, ObservedFault, ProbeError, Process,
+        TargetHealth, Ticket,
+        observation::{Liveness, Refusals, StallState, Timeouts},
         retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
     },
 };
@@ -25,6 +26,7 @@ pub(crate) struct Observations {
     /// The completion time and result of the current process's last probe.
     pub(crate) probe: Option<(Timestamp, Result<(), String>)>,
     pub(crate) target_health: Option<TargetHealth>,
+    pub(crate) refusals: Refusals,
     /// The releases in the store.
     pub(crate) staged: Option<BTreeSet<ReleaseId>>,
 }
@@ -181,7 +183,7 @@ impl Wait {
     }
 }
 
-impl Host {
+impl HostMachine {
     pub(crate) fn on_observed(
         &mut self,
         ticket: Ticket,
@@ -299,9 +301,14 @@ impl Host {
         if !self.calls.target_health.answered(ticket) {
             return;
         }
+        let result = match result {
+            Err(fault) if self.drains_missing_group(&fault) => Ok(TargetHealth::Absent),
+            result => result,
+        };
         match result {
             Ok(target_health) => {
                 self.calls.target_health.succeeded();
+                self.latest.refusals = Refusals::default();
                 self.wait.health_query_ok = true;
                 self.wait.read_at = Some(self.wait.query_sent_at - age);
                 self.wait.readings += 1;
@@ -313,7 +320,7 @@ impl Host {
                     if in_service { 0 } else { self.wait.not_in_service + 1 };
                 // Some balancers accept a target again only after its drain has ended.
                 let rejoins = self.ledger.change.as_ref().is_some_and(|change| {
-                    change.may_rejoin() && change.phase.step() == Some(Step::Joining)
+                    change.may_rejoin() && change.phase.step() == Some(ChangeStep::Joining)
                 });
                 if matches!(target_health, TargetHealth::Unused { .. })
                     || (rejoins && target_health == TargetHealth::Draining)
@@ -331,6 +338,7 @@ impl Host {
                 self.repeat_if_ineffective(now);
             }
             Err(fault) => {
+                self.latest.refusals.record(&fault, now);
                 self.wait.health_query_ok = false;
                 self.calls.target_health.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
             }

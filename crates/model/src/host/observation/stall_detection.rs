@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::{
     Fence, Timestamp,
     fleet::Cause,
-    host::{Exit, Host, Process, Stalls, Step, format_duration},
+    host::{ChangeStep, Exit, HostMachine, Process, Stalls, format_duration},
 };
 
 /// An agent that misses a deadline by more than this counts as stalled.
@@ -135,7 +135,7 @@ impl StallState {
     }
 }
 
-impl Host {
+impl HostMachine {
     /// The next wake-up for stall detection.
     pub(crate) fn heartbeat(&self) -> Option<Timestamp> {
         let is_monitoring = self.ledger.change.is_some() || self.ledger.serving.is_some();
@@ -167,8 +167,8 @@ impl Host {
         let stalls = state.stalls;
         if !extends_deadline {
             state.unstable_since.get_or_insert(now);
-            let soaks = step == Some(Step::Soaking) && state.soak_paused_at.is_none();
-            if soaks || step == Some(Step::Settling) {
+            let soaks = step == Some(ChangeStep::Soaking) && state.soak_paused_at.is_none();
+            if soaks || step == Some(ChangeStep::Settling) {
                 // Even an unstable host must soak and settle in full. During the stall, the service
                 // was not observed and its in-flight work made no progress.
                 self.wait.skip(gap);
@@ -180,12 +180,12 @@ impl Host {
             return self.persist_stalls(stalls);
         }
         state.grace_since = Some(now);
-        if step == Some(Step::Soaking) {
+        if step == Some(ChangeStep::Soaking) {
             state.soak_paused_at = state.soak_paused_at.map(|since| since + gap).or(Some(now));
         }
         self.log(format!("frozen for {}: that time does not count", format_duration(gap)));
         self.wait.skip(gap);
-        if matches!(step, Some(Step::Probing | Step::Joining)) {
+        if matches!(step, Some(ChangeStep::Probing | ChangeStep::Joining)) {
             self.restart_deadline(now);
         }
         self.restart_checks(now);
@@ -202,7 +202,7 @@ impl Host {
     /// Omits the instances that are being started, because their new processes may exist already.
     fn record_survivors(&mut self) {
         let is_starting = |number: &u32| {
-            self.step() == Some(Step::Starting)
+            self.step() == Some(ChangeStep::Starting)
                 && self.batches().is_none_or(|batches| batches.current.contains(number))
         };
         let settled = self.processes().filter(|(number, _)| !is_starting(number));
@@ -269,7 +269,7 @@ impl Host {
     /// Pauses the soak timer while the host is recovering from a stall or is out of service, and
     /// resumes it afterwards.
     pub(crate) fn update_soak_timer(&mut self, now: Timestamp) {
-        if self.step() != Some(Step::Soaking) {
+        if self.step() != Some(ChangeStep::Soaking) {
             return;
         }
         let healthy = !self.setup.probe || self.wait.probe_passes > 0;
@@ -295,7 +295,7 @@ impl Host {
         }
     }
 
-    pub(crate) fn step(&self) -> Option<Step> {
+    pub(crate) fn step(&self) -> Option<ChangeStep> {
         self.ledger.change.as_ref().and_then(|change| change.phase.step())
     }
 }

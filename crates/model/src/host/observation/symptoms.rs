@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::crash_loop::LOOP_RESTARTS;
 use crate::{
     Timestamp,
-    host::{Host, Process},
+    host::{HostMachine, Process},
 };
 
 /// A process hangs if it answers no probe for this long.
@@ -20,7 +20,7 @@ pub enum Symptom {
     Hang,
 }
 
-impl Host {
+impl HostMachine {
     pub(crate) fn symptom(&self, now: Timestamp) -> Option<Symptom> {
         // A restart of a failing release leaves its host stuck.
         if self.ledger.change.as_ref().is_some_and(|change| !change.is_stuck()) {

@@ -14,6 +14,17 @@ pub enum FaultKind {
     Transient,
     /// A retry will not help.
     Permanent,
+    /// A permanent error of a balancer: a target group does not exist, and no other group has the
+    /// target.
+    MissingGroup,
+}
+
+impl FaultKind {
+    /// Whether a retry will not help.
+    #[must_use]
+    pub fn is_permanent(self) -> bool {
+        matches!(self, Self::Permanent | Self::MissingGroup)
+    }
 }
 
 /// The state of a target, as reported by the balancer.

@@ -11,7 +11,7 @@ use crate::{
         ServiceAssignment,
     },
     host::{
-        Answer, Effect, Host, MAX_GRANT_AGE, PendingReport, Phase, ReportId, Side,
+        Answer, Effect, HostMachine, MAX_GRANT_AGE, PendingReport, Phase, ReportId, Side,
         change::Clearance,
     },
 };
@@ -98,7 +98,7 @@ impl Reports {
     }
 }
 
-impl Host {
+impl HostMachine {
     /// Queues a report. `tail` selects output to attach: its fence, and whether it is a
     /// migration's.
     pub(crate) fn push_report(

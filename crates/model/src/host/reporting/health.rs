@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ReleaseId, Timestamp,
     host::{
-        Host, Instances, OtherSideRelease, Process, Side, Symptom,
+        BalancerRefusal, HostMachine, Instances, OtherSideRelease, Process, Side, Symptom,
         observation::{describe_exit, describe_target_health},
     },
 };
@@ -38,6 +38,8 @@ pub struct Health {
     /// The balancer has not answered for a while, so `target_health` may be wrong.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_target_health_stale: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<BalancerRefusal>,
     /// The first port of these processes, if they are on side B.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub beside: Option<u16>,
@@ -55,6 +57,10 @@ pub struct Health {
     /// There is no probe, or one that only connects. The driver fills this in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub misses_hangs: bool,
+    /// Why the probe cannot see the errors of this release, with the remedy. The driver fills this
+    /// in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe_warning: Option<String>,
     /// The releases in use whose assets the host has shared. `None` if its release has no `assets`,
     /// or its agent shares them while staging, as 0.5.0 does. The driver fills this in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -97,7 +103,7 @@ impl Health {
     }
 }
 
-impl Host {
+impl HostMachine {
     /// The instances that are up and ready, and not in a crash loop.
     #[must_use]
     pub fn stable_instances(&self, now: Timestamp) -> Instances {
@@ -124,13 +130,18 @@ impl Host {
             Process::Stopped | Process::Exited { .. } => (None, None),
         };
         let failing_since = self.calls.target_health.failing_since();
+        // A host that has stopped asking cannot know whether the refusal has ended.
+        let refusal =
+            self.latest.refusals.lasting().filter(|_| self.calls.target_health.is_active());
         Health {
+            refusal: refusal.cloned(),
             serving: None,
             memory_bytes: None,
             crash_loop: self.watch.restarts.is_loop(now),
             symptom: self.symptom(now),
             may_hang: self.wait.unanswered_since.is_some(),
             misses_hangs: false,
+            probe_warning: None,
             shared_assets: None,
             instances: processes.iter().map(instance).collect(),
             instances_wanted: (wanted as usize != processes.len()).then_some(wanted),

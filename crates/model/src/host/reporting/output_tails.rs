@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     Fence, Timestamp,
     fleet::Report,
-    host::{Effect, Host, ObservedFault, ReportId, Side, TAIL_LIMIT_BYTES, Ticket},
+    host::{Effect, HostMachine, ObservedFault, ReportId, Side, TAIL_LIMIT_BYTES, Ticket},
 };
 
 /// A pending read of program output to attach to a report.
@@ -19,7 +19,7 @@ pub(super) struct Tail {
     pub(super) until: Timestamp,
 }
 
-impl Host {
+impl HostMachine {
     /// Starts the pending output reads, before another process logs under the same fence.
     pub(crate) fn read_tails(&mut self) {
         for at in 0..self.reports.tails.len() {

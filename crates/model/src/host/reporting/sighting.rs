@@ -8,7 +8,7 @@ use crate::{
     Fence, ReleaseId, Revision, StageProgress, Timestamp,
     fleet::{Availability, PhaseKind},
     host::{
-        Change, Health, Host, Phase, Process, Step, TargetHealth, format_duration,
+        Change, ChangeStep, Health, HostMachine, Phase, Process, TargetHealth, format_duration,
         observation::describe_target_health,
     },
 };
@@ -56,7 +56,7 @@ pub struct Sighting {
     pub unanswered: usize,
 }
 
-impl Host {
+impl HostMachine {
     /// Builds the status report.
     #[must_use]
     pub fn sighting(&self, now: Timestamp) -> Sighting {
@@ -185,43 +185,46 @@ impl Host {
         };
         let condition = match (&change.phase, change.phase.step()) {
             (Phase::Parked, _) => "an operator to end the maintenance",
-            (Phase::Aborting { .. }, _) | (_, Some(Step::Joining)) => {
+            (Phase::Aborting { .. }, _) | (_, Some(ChangeStep::Joining)) => {
                 "the balancer to report it in service"
             }
-            (_, Some(Step::Checking)) => "its registration state from the balancer",
-            (_, Some(Step::Leaving)) => "connections to drain",
-            (_, Some(Step::Settling)) => "in-flight work to settle",
-            (_, Some(Step::Stopping)) if self.wait.acted_at.is_some() => {
+            (_, Some(ChangeStep::Checking)) => "its registration state from the balancer",
+            (_, Some(ChangeStep::Leaving)) => "connections to drain",
+            (_, Some(ChangeStep::Settling)) => "in-flight work to settle",
+            (_, Some(ChangeStep::Stopping)) if self.wait.acted_at.is_some() => {
                 return Some(OTHER_DRAIN.to_owned());
             }
-            (_, Some(Step::Stopping)) => "the process to stop",
-            (_, Some(Step::Starting)) => "the process to start",
-            (_, Some(Step::Probing | Step::Soaking)) if self.probe_error_deadline().is_some() => {
+            (_, Some(ChangeStep::Stopping)) => "the process to stop",
+            (_, Some(ChangeStep::Starting)) => "the process to start",
+            (_, Some(ChangeStep::Probing | ChangeStep::Soaking))
+                if self.probe_error_deadline().is_some() =>
+            {
                 "the probe to become runnable"
             }
-            (_, Some(Step::Probing)) => "the probe to pass",
-            (_, Some(Step::Soaking))
+            (_, Some(ChangeStep::Probing)) => "the probe to pass",
+            (_, Some(ChangeStep::Soaking))
                 if !self.is_in_service()
                     && (self.has_soaked(now) || self.wait.not_in_service > 0) =>
             {
                 "the balancer to report it in service"
             }
-            (_, Some(Step::Soaking))
+            (_, Some(ChangeStep::Soaking))
                 if self.has_soaked(now) && self.is_healthy() && self.other_is_registered() =>
             {
                 "the other port to leave the balancer"
             }
-            (_, Some(Step::Soaking))
+            (_, Some(ChangeStep::Soaking))
                 if self.awaits_old_exit(now) && self.ledger.other().is_some() =>
             {
                 "the old release to drain and exit (first blue-green update)"
             }
-            (_, Some(Step::Soaking)) if self.has_soaked(now) => "the probe to pass",
-            (_, Some(Step::Soaking)) => "the soak to end",
-            (_, Some(Step::Idle) | None) => "its next turn",
+            (_, Some(ChangeStep::Soaking)) if self.has_soaked(now) => "the probe to pass",
+            (_, Some(ChangeStep::Soaking)) => "the soak to end",
+            (_, Some(ChangeStep::Idle) | None) => "its next turn",
         };
         let condition = format!("{condition}{}", self.batch_suffix());
-        let is_paused = change.phase.step() == Some(Step::Soaking) && self.wait.not_in_service > 0;
+        let is_paused =
+            change.phase.step() == Some(ChangeStep::Soaking) && self.wait.not_in_service > 0;
         let left = match self.probe_error_deadline() {
             _ if is_paused || self.is_unused(now) => None,
             Some(until) => Some(until.since(now)),

@@ -3,7 +3,7 @@
 use super::world::World;
 use crate::{
     Timestamp,
-    host::{FaultKind, ObservedFault, Process, TargetHealth},
+    host::{ObservedFault, Process, TargetHealth},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -42,7 +42,7 @@ impl World {
     pub(super) fn check_balancer_api(&self) -> Result<(), ObservedFault> {
         if self.now < self.api_down_until {
             return Err(ObservedFault {
-                kind: FaultKind::Throttled,
+                kind: self.api_fault,
                 text: "ask the balancer: slow down".into(),
             });
         }

@@ -103,7 +103,7 @@ impl World {
                 self.schedule_auto_restart();
                 self.send_after(5, Event::KeepRunningSet { ticket, result });
             }
-            Effect::Probe { ticket } => {
+            Effect::Probe { ticket, .. } => {
                 let result = self.probe();
                 self.send_after(self.probe_ms, Event::Probed { ticket, result });
             }

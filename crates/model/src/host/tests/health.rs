@@ -4,7 +4,7 @@ use super::{
     process::{Behaviour, HEALTHY},
     *,
 };
-use crate::host::{Health, Instance, Probe, Process, Symptom};
+use crate::host::{FaultKind, Health, Instance, Probe, Process, Symptom};
 
 fn health(world: &World) -> Health {
     world.host.sighting(world.now).health
@@ -140,4 +140,43 @@ fn target_health_is_stale_while_the_balancer_fails() {
     assert!(health(&world).is_target_health_stale);
     world.run(secs(90));
     assert!(!health(&world).is_target_health_stale);
+}
+
+#[test]
+fn lasting_refusal_is_reported_and_changes_nothing() {
+    for (kind, expected) in [
+        (FaultKind::Transient, None),
+        (FaultKind::Permanent, Some(false)),
+        (FaultKind::MissingGroup, Some(true)),
+    ] {
+        let is_group_missing =
+            |world: &World| health(world).refusal.map(|refusal| refusal.is_group_missing);
+        let mut world = serving(WITH_BALANCER, Some("a"));
+        let process = world.process.clone();
+        world.api_fault = kind;
+        world.api_down_until = world.now + secs(300);
+        world.run(secs(19));
+        assert_eq!(is_group_missing(&world), None, "{kind:?}");
+        world.run(secs(40));
+        assert_eq!(is_group_missing(&world), expected, "{kind:?}");
+
+        world.api_fault = FaultKind::Throttled;
+        world.run(secs(60));
+        assert_eq!(is_group_missing(&world), expected, "{kind:?}, then throttled");
+        world.run(secs(200));
+        assert_eq!(is_group_missing(&world), None, "{kind:?}, then answered");
+        assert_eq!(world.process, process);
+        assert!(world.report_names().is_empty(), "{:?}", world.report_names());
+    }
+}
+
+#[test]
+fn one_refusal_before_an_outage_does_not_last() {
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.api_fault = FaultKind::MissingGroup;
+    world.api_down_until = world.now + secs(300);
+    world.run(secs(15));
+    world.api_fault = FaultKind::Transient;
+    world.run(secs(120));
+    assert_eq!(health(&world).refusal, None);
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     Schema,
     fleet::{Holdings, Report},
-    host::{Phase, Step},
+    host::{ChangeStep, Phase},
 };
 
 /// A host that was parked at a revision which the next cluster has not reached.
@@ -52,7 +52,7 @@ fn does_not_offer_a_withdrawn_release() {
 #[test]
 fn offers_the_older_schema_during_a_change() {
     let mut ledger = parked(Some("a")).disk;
-    ledger.change.as_mut().unwrap().phase = Phase::Updating { step: Step::Starting };
+    ledger.change.as_mut().unwrap().phase = Phase::Updating { step: ChangeStep::Starting };
     let schema = Some(Schema { generation: 1, ..Schema::default() });
     ledger.serving = Some(Release { schema, ..release("b") });
     assert_eq!(Holdings::of_service(&ledger, None).running, Some(release("a")));

@@ -40,7 +40,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use world::World;
 
-use super::{Host, Ledger, Setup};
+use super::{HostMachine, Ledger, Setup};
 use crate::{
     Fence, Incarnation, Policy, Release, Revision,
     fleet::{Availability, ChangeGrant, PhaseKind, ServiceAssignment},

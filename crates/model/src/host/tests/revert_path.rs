@@ -4,8 +4,8 @@ use super::{process::running, *};
 use crate::{
     fleet::Order,
     host::{
-        Change, Observation, OtherSideRelease, Phase, Process, Retirement, RevertReason, Side,
-        Sides, Step,
+        Change, ChangeStep, Observation, OtherSideRelease, Phase, Process, Retirement,
+        RevertReason, Side, Sides,
         change::RevertPath::{self, Barred, Empty, Rejoin, Restart, StillServing, Unlisted},
     },
 };
@@ -42,7 +42,8 @@ fn revert_path(order: Order, conditions: &[Condition]) -> RevertPath {
             Condition::WasOutOfService => host.watch.availability = Some(Availability::Out),
             Condition::FirstOverlap => change.first_overlap = true,
             Condition::Reverting => {
-                change.phase = Phase::Reverting { step: Step::Leaving, why: RevertReason::Failed }
+                change.phase =
+                    Phase::Reverting { step: ChangeStep::Leaving, why: RevertReason::Failed }
             }
             Condition::Quarantined => change.fallback = false,
             Condition::GrantLacksOld => (change.from, change.fallback) = (None, false),

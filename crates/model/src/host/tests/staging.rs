@@ -7,8 +7,8 @@ use crate::{
 };
 
 /// A host without a running process that has received the list of staged releases.
-fn host_with_staged(staged: &[&str]) -> Host {
-    let mut host = Host::new(NO_CHECKS, Ledger::default());
+fn host_with_staged(staged: &[&str]) -> HostMachine {
+    let mut host = HostMachine::new(NO_CHECKS, Ledger::default());
     let effects = host.handle(Event::Booted, Timestamp(0));
     let process = Process::Stopped;
     let observed = Observation {
@@ -34,7 +34,7 @@ fn ids(ids: &[&str]) -> BTreeSet<ReleaseId> {
     ids.iter().map(|id| release(id).id).collect()
 }
 
-fn request_staging(host: &mut Host, stage: &[&str]) -> Vec<Effect> {
+fn request_staging(host: &mut HostMachine, stage: &[&str]) -> Vec<Effect> {
     let stage = stage.iter().map(|id| release(id)).collect();
     let assignment = Box::new(ServiceAssignment { stage, ..idle_assignment(None) });
     host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2))
@@ -62,7 +62,7 @@ fn collect_ticket(effects: &[Effect]) -> Option<Ticket> {
 }
 
 /// Asserts that the stale response is dropped, and that the response to a second query is used.
-fn assert_listed_again(host: &mut Host, query: Ticket, stale: &[&str], current: &[&str]) {
+fn assert_listed_again(host: &mut HostMachine, query: Ticket, stale: &[&str], current: &[&str]) {
     let read = Event::StagedRead { ticket: query, result: Ok(ids(stale)) };
     let effects = host.handle(read, Timestamp(9));
     assert_eq!(
@@ -116,7 +116,7 @@ fn new_signature_skips_the_backoff() {
         host::{FaultKind, ObservedFault},
         signature::Signature,
     };
-    let assign_signatures = |host: &mut Host, count| {
+    let assign_signatures = |host: &mut HostMachine, count| {
         let signature = Signature { content: "x".into(), armored: "".into() };
         let signatures = [(release("x").id, vec![signature; count])].into();
         let assignment = Box::new(ServiceAssignment {
@@ -128,7 +128,7 @@ fn new_signature_skips_the_backoff() {
             &host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2)),
         )
     };
-    let fail_staging = |host: &mut Host, ticket| {
+    let fail_staging = |host: &mut HostMachine, ticket| {
         let result = Err(ObservedFault { kind: FaultKind::Permanent, text: "too few".into() });
         stage_ticket(&host.handle(Event::StageEnded { ticket, result }, Timestamp(2)))
     };

@@ -256,7 +256,7 @@ fn stalled_time_does_not_count_as_settling() {
     world.change(Some("a"), Some("b"));
     let is_settling = |world: &World| {
         let change = world.host.ledger().change.as_ref();
-        change.is_some_and(|change| change.phase.step() == Some(crate::host::Step::Settling))
+        change.is_some_and(|change| change.phase.step() == Some(crate::host::ChangeStep::Settling))
     };
     assert!(world.run_until(secs(60), is_settling), "never reached Settling");
     for _ in 0..10 {

@@ -51,7 +51,7 @@ fn stuck_reason(world: &World) -> Option<&str> {
     }
 }
 
-fn step(world: &World) -> Option<crate::host::Step> {
+fn step(world: &World) -> Option<crate::host::ChangeStep> {
     world.host.ledger().change.as_ref().and_then(|change| change.phase.step())
 }
 
@@ -130,7 +130,7 @@ fn stuck_host_without_fallback_retries_the_stop() {
     world.supervisor_is_down = true;
     world.run(secs(600));
     assert_eq!((stuck_reason(&world).map(str::to_owned), world.running()), (first, Some("b")));
-    assert_eq!(step(&world), Some(crate::host::Step::Stopping));
+    assert_eq!(step(&world), Some(crate::host::ChangeStep::Stopping));
     let since = world.host.sighting(world.now).since;
     assert!(since >= secs(500), "the wait was restarted: {since:?}");
     world.supervisor_is_down = false;
@@ -156,7 +156,7 @@ fn lost_process_restarts_and_keeps_the_stuck_reason() {
 #[test]
 fn exit_during_soak_returns_to_probing() {
     let mut world = stuck(WITH_BALANCER, HEALTHY);
-    let is_soaking = |world: &World| step(world) == Some(crate::host::Step::Soaking);
+    let is_soaking = |world: &World| step(world) == Some(crate::host::ChangeStep::Soaking);
     assert!(world.run_until(secs(30), is_soaking), "{}", waits_for(&world));
     world.run(secs(3));
     world.exit_now();
@@ -173,7 +173,7 @@ fn exit_during_soak_returns_to_probing() {
 #[test]
 fn stuck_host_keeps_soaking_through_stalls() {
     let mut world = stuck(NO_CHECKS, HEALTHY);
-    let is_soaking = |world: &World| step(world) == Some(crate::host::Step::Soaking);
+    let is_soaking = |world: &World| step(world) == Some(crate::host::ChangeStep::Soaking);
     assert!(world.run_until(secs(30), is_soaking), "{}", waits_for(&world));
     for _ in 0..30 {
         world.stall(secs(10), secs(0));

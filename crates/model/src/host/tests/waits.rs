@@ -26,8 +26,10 @@ fn v1_ledger_stays_readable() {
 
 #[test]
 fn boot_waits_for_the_first_observation() {
-    let mut host =
-        Host::new(WITH_BALANCER, Ledger { serving: Some(release("a")), ..Ledger::default() });
+    let mut host = HostMachine::new(
+        WITH_BALANCER,
+        Ledger { serving: Some(release("a")), ..Ledger::default() },
+    );
     let first = host.handle(Event::Booted, Timestamp(0));
     assert_eq!(first.len(), 2, "only the supervisor and the store are asked: {first:?}");
     let change = Some(grant(5, Some("a"), Some("b")));

@@ -11,8 +11,8 @@ use crate::{
     Fence, ReleaseId, Revision, Timestamp,
     fleet::{ChangeGrant, MigrationGrant, Report, ServiceAssignment},
     host::{
-        Denied, Event, FaultKind, Host, Ledger, MigrationRun, PrestartResult, Process, Setup,
-        TargetHealth,
+        Denied, Event, FaultKind, HostMachine, Ledger, MigrationRun, PrestartResult, Process,
+        Setup, TargetHealth,
     },
 };
 
@@ -25,7 +25,7 @@ pub(super) enum Scheduled {
 
 pub(super) struct World {
     pub(super) now: Timestamp,
-    pub(super) host: Host,
+    pub(super) host: HostMachine,
     pub(super) disk: Ledger,
     pub(super) assignment: ServiceAssignment,
     pub(super) revision: u64,
@@ -66,6 +66,8 @@ pub(super) struct World {
     /// A cached response from another host's query, with its time.
     pub(super) cached_health: Option<(Timestamp, TargetHealth)>,
     pub(super) api_down_until: Timestamp,
+    /// The balancer's error until `api_down_until`.
+    pub(super) api_fault: FaultKind,
     /// The error to return for every deregistration.
     pub(super) leave_fault: Option<FaultKind>,
     /// The `next` release of the last `Leave` effect.
@@ -110,7 +112,7 @@ impl World {
         let staged = ["a", "b", "c"].iter().map(|id| id.parse().unwrap()).collect();
         Self {
             now: Timestamp(1_000_000),
-            host: Host::new(setup, ledger.clone()),
+            host: HostMachine::new(setup, ledger.clone()),
             disk: ledger,
             assignment,
             revision: 100,
@@ -138,6 +140,7 @@ impl World {
             health_queries: 0,
             cached_health: None,
             api_down_until: Timestamp(0),
+            api_fault: FaultKind::Throttled,
             leave_fault: None,
             next_release: None,
             unhealthy_until: Timestamp(0),
@@ -173,7 +176,7 @@ impl World {
     /// Kills and restarts the agent. Calls in flight take effect, but their responses are lost.
     pub(super) fn crash(&mut self) {
         self.agent_run += 1;
-        self.host = Host::new(self.setup, self.disk.clone());
+        self.host = HostMachine::new(self.setup, self.disk.clone());
         self.boot();
     }
 

@@ -13,12 +13,10 @@ impl Hold {
     pub(super) fn obstacle_advice(&self, obstacle: &Obstacle) -> Advice {
         match obstacle {
             Obstacle::OldRelease { host, service, .. } => {
-                let mut advice = self.with_abort(advice![
-                    format!(
-                        "{host} is reachable, and {service} is updated or stopped there; excluding the host is not enough. If it is permanently gone, remove it: "
-                    ),
-                    Remedy::Remove(Some(host.clone()))
-                ]);
+                let condition = format!(
+                    "{host} is reachable, and {service} is updated or stopped there; excluding the host is not enough"
+                );
+                let mut advice = self.with_abort(Advice::or_remove(&condition, Some(host)));
                 // Separate pushes can each wait for the other service's hosts.
                 if self.abortable && *service != self.service {
                     let both = vec![self.service.clone(), service.clone()];
@@ -27,12 +25,12 @@ impl Hold {
                 }
                 advice
             }
-            Obstacle::DataHostLost { host, is_gone: false } => advice![
-                format!("{host} is back. If it is permanently gone, remove it: "),
-                Remedy::Remove(Some(host.clone())),
-                " and then restore a saved copy: ",
-                Then(Remedy::RestoreData(self.service.clone()))
-            ],
+            Obstacle::DataHostLost { host, is_gone: false } => {
+                let restore = Then(Remedy::RestoreData(self.service.clone()));
+                let mut advice = Advice::or_remove(&format!("{host} is back"), Some(host));
+                advice += advice![" and then restore a saved copy: ", restore];
+                advice
+            }
             Obstacle::DataHostLost { host, is_gone: true } => advice![
                 format!(
                     "you add {host} to the service again (in a fleet from setup: recover USER@{host}). If it then stands by, save the folders that it or a former data host still has. Restore that copy, or else a backup: "
@@ -89,10 +87,9 @@ impl Hold {
                 ),
                 Remedy::BreakJobLock(job.clone(), service.clone())
             ],
-            Obstacle::JobsUnreported { host, .. } => advice![
-                format!("{host} is reachable. If it is permanently gone, remove it: "),
-                Remedy::Remove(Some(host.clone()))
-            ],
+            Obstacle::JobsUnreported { host, .. } => {
+                Advice::or_remove(&format!("{host} is reachable"), Some(host))
+            }
             Obstacle::OtherService { service } => {
                 self.or_abort(format!("the rollout or migration of {service} has moved on"))
             }
@@ -102,6 +99,7 @@ impl Hold {
     /// Lists the choices that keep all data first, and the restore last.
     pub(super) fn recovery_advice(&self, recovery: &Recovery) -> Advice {
         let service = || self.service.clone();
+        let roll_back_to = |to: &ReleaseId| Remedy::RollBack(to.clone(), vec![service()]);
         let is_suspended = recovery.is_stopped && self.rollout.is_some();
         let roll_back = match recovery.is_unproven {
             true => {
@@ -114,13 +112,13 @@ impl Hold {
             // The service was stopped for a restore outside a rollout, and only a rollback starts
             // it again.
             Some(RevertPath::RollBack(release)) if recovery.is_stopped => {
-                return advice!["you ", roll_back, Remedy::RollBack(release.clone(), service())];
+                return advice!["you ", roll_back, roll_back_to(release)];
             }
             _ => self.repair_advice(recovery),
         };
         match &recovery.revert_path {
             Some(RevertPath::RollBack(release)) if !is_suspended => {
-                advice += advice!["; or ", roll_back, Remedy::RollBack(release.clone(), service())];
+                advice += advice!["; or ", roll_back, roll_back_to(release)];
             }
             Some(RevertPath::Restore(restore)) => {
                 advice += advice!["; or "];

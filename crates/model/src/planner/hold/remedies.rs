@@ -1,4 +1,15 @@
 //! Describes how each hold clears, and the remedies that an operator can apply.
+//!
+//! Guarantees:
+//! - P21: following the advice of `status` never runs code on data that does not fit it, never
+//!   skips a contract, and never restores a damaged backup when a good one exists.
+//! - P22: once the faults stop, following that advice brings the service back in a bounded number
+//!   of steps.
+//!
+//! Limits:
+//! - Both assume that each release's `[schema]` is true, and that the fleet keeps its log.
+//! - Below fleet level 5, pushes can wait for each other. See "The order of pushes" in
+//!   `docs/architecture/databases.md`.
 
 use super::{Hold, HoldReason};
 use crate::{
@@ -8,7 +19,7 @@ use crate::{
         Part::{Then, Time},
         Remedy, advice,
     },
-    fleet::{MissingSecrets, Verdict},
+    fleet::{MissingSecrets, Verdict, stored_reason::StoredReason},
 };
 
 const EXCLUDE: &str = "exclude it";
@@ -31,6 +42,16 @@ impl Hold {
             |host: &HostId| format!("{host} is reachable again: start the machine or its agent");
         match &self.why {
             HoldReason::LeaderLearning => advice!["the hosts have had one interval to report"],
+            HoldReason::Staging { host, error: Some(error) }
+                if StoredReason(error).lacks_program() =>
+            {
+                let mut advice = advice![format!("you install the program on {host}")];
+                if self.abortable {
+                    let abort = Remedy::Abort(service_name());
+                    advice += advice!["; or abort, and then push a corrected release: ", abort];
+                }
+                advice
+            }
             HoldReason::Staging { host, .. } => {
                 let deadline =
                     if self.rollout.is_some() { ", or the staging deadline passes" } else { "" };
@@ -105,6 +126,10 @@ impl Hold {
                     ]
                 }
             },
+            // The hosts are only taking their turns, so nobody should remove them.
+            HoldReason::BudgetSpent { .. } if !self.needs_person => {
+                advice!["a host is back in service"]
+            }
             HoldReason::BudgetSpent { out, .. } => {
                 let host = if let [(host, _)] = &out[..] { Some(host) } else { None };
                 or_remove(
@@ -244,12 +269,9 @@ impl Hold {
 /// Advice for an unavailable host: wait for it, remove it, or apply `remedy` if it will be down for
 /// long.
 fn or_remove(condition: &str, host: Option<&HostId>, action: &str, remedy: Remedy) -> Advice {
-    advice![
-        format!("{condition}. If it is permanently gone, remove it: "),
-        Remedy::Remove(host.cloned()),
-        format!("; if it will be down for a long time, {action}: "),
-        remedy
-    ]
+    let mut advice = Advice::or_remove(condition, host);
+    advice += advice![format!("; if it will be down for a long time, {action}: "), remedy];
+    advice
 }
 
 /// The host whose value no other host shares, if there is exactly one such host.

@@ -66,10 +66,7 @@ impl SystemWait {
                 "a host is back in service, admitted or terminated; or exclude it: ",
                 Remedy::Exclude(out.first().cloned(), None)
             ],
-            Self::VoterNeeded(_) => advice![
-                "another voter is reachable again. If it is permanently gone, remove it: ",
-                Remedy::Remove(None)
-            ],
+            Self::VoterNeeded(_) => Advice::or_remove("another voter is reachable again", None),
             Self::Changing(_) => advice![
                 "the host has kept the system or gone back; see its lock: ",
                 Remedy::ListLocks(ServiceName::system())

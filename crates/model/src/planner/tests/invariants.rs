@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use crate::{
     Fence, HostId, ReleaseId, ServiceName,
     fleet::{
-        Availability, Change, Fleet, HaltedPhase, HostService, Lock, MigrationEnd, MigrationLock,
+        Availability, Fleet, HaltedPhase, HostService, Lock, MigrationEnd, MigrationLock,
         MigrationState, Mutation, Outcome, PartState, PhaseKind, Purpose, Report, Request,
-        RolloutKind, RolloutPhase, Service, Verdict,
+        RolloutKind, RolloutPhase, Service, UpgradeLock, Verdict,
     },
 };
 
 /// A snapshot taken before an entry is applied, for comparison afterwards.
 pub(super) struct Snapshot {
-    hosts: BTreeMap<HostId, (Option<Change>, Availability, bool)>,
+    hosts: BTreeMap<HostId, (Option<UpgradeLock>, Availability, bool)>,
     lock: Option<MigrationLock>,
     migrations: BTreeMap<(ReleaseId, Option<HostId>), MigrationState>,
     completed: Option<ReleaseId>,
@@ -57,7 +57,7 @@ impl Snapshot {
                 .map_or((None, Availability::Out), |(change, previous, _)| {
                     (change.as_ref(), *previous)
                 });
-            let fence = |change: &Change| change.fence;
+            let fence = |change: &UpgradeLock| change.fence;
             if let Some(granted) = &host_service.change
                 && change.map(fence) != Some(granted.fence)
             {
@@ -221,7 +221,7 @@ fn check_grant(
     name: &ServiceName,
     service: &Service,
     (host, host_service): (&HostId, &HostService),
-    change: &Change,
+    change: &UpgradeLock,
 ) -> Result<(), String> {
     check_capacity(fleet, name, service, host, host_service.availability)?;
     let policy = &service.policy;

@@ -1,7 +1,7 @@
 //! The steps that a backup folder adds to a rebuild. The command line then restores its releases and
 //! data.
 
-use std::{collections::BTreeMap, fs};
+use std::fs;
 
 use api::Failure;
 use model::fleet::Ban;
@@ -13,11 +13,9 @@ use super::{
 use crate::{
     Request, Session,
     backup::Folder,
-    import::store::{SPARE_FILE, spare},
-    join,
+    import::store::save_spare,
     local::{Restore, failed},
-    options::Destination,
-    record::{FleetRecord, files},
+    options::Setup,
 };
 
 /// For the programs, Caddy, and the agent's reserve.
@@ -69,38 +67,39 @@ pub(super) fn extend(
     backup: &Folder,
     plan: &mut Plan,
 ) -> Result<(), Failure> {
-    let Surveyed { name, host, .. } = &survey.hosts[0];
-    if survey.ca.is_none() {
-        session.local.check_saved_fleet(&backup.index.ca)?;
-    }
+    plan.steps.insert(step(backup));
+    plan.notes
+        .extend(backup.state.keyring.bans().keys().map(|ban| format!("ban in the backup: {ban}")));
+    plan.notes.extend(backup.skipped_archives());
     if !survey.can_certify || survey.local.pending_ca.is_some() {
+        plan.steps.insert(Step::ReplaceCa);
         if !args.replace_ca {
             return refuse("this machine has no working CA of the fleet", super::planner::CA_HINT);
         }
-        plan.steps.insert(Step::ReplaceCa);
     }
-    let bans = backup.state.keyring.bans();
+    if survey.ca.is_none() {
+        session.local.check_saved_fleet(&backup.index.ca)?;
+    }
+    Ok(())
+}
+
+pub(super) fn check_host(
+    session: &Session,
+    Surveyed { name, host, .. }: &Surveyed,
+    backup: &Folder,
+) -> Result<(), Failure> {
     let own = [Ban::Host(name.clone()), Ban::Person(session.local.own_admin().to_string())];
-    if let Some(ban) = own.iter().find(|it| bans.contains_key(*it)) {
+    if let Some(ban) = own.iter().find(|it| backup.state.keyring.bans().contains_key(*it)) {
         return refuse(
             format!("the backup bans {ban}"),
             "use another name; on a new machine, yours comes from the variable USER",
         );
     }
-    plan.notes.extend(bans.keys().map(|ban| format!("ban in the backup: {ban}")));
-    plan.notes.extend(backup.skipped_archives());
-    let is_removed = |name| survey.record.services.get(name).is_none_or(|it| it.is_removed());
-    for archive in backup.index.archives.iter().filter(|it| it.services.iter().all(is_removed)) {
-        plan.notes
-            .push(format!("{} is not restored, because its service was removed", archive.file));
-    }
-    plan.notes.extend(shared_ports(&survey.record));
-    plan.steps.insert(step(backup));
     if host.facts.has_state {
         return Ok(());
     }
 
-    let state_dir = survey.record.files.state_dir();
+    let state_dir = backup.record.files.state_dir();
     let report =
         session.run(&host.ssh, "check its disk", &[Request::InspectDisk(state_dir.clone())])?;
     if report.get("data").is_some() {
@@ -123,22 +122,6 @@ pub(super) fn extend(
     Ok(())
 }
 
-/// Services of different hosts may have the same port, but now get one host.
-fn shared_ports(record: &FleetRecord) -> Vec<String> {
-    let mut users: BTreeMap<u16, Vec<_>> = BTreeMap::new();
-    for (name, service) in record.services.iter().filter(|(_, it)| !it.is_removed()) {
-        let configured = || record.service_files(name).service_number(name, &["port"]);
-        if let Some(port) = service.ports.map(|it| it.port).or_else(configured) {
-            users.entry(port).or_default().push(name);
-        }
-    }
-    users.retain(|_, names| names.len() > 1);
-    let note = |(port, names)| {
-        format!("{} all use port {port}, so only one can start on the new host", join(names))
-    };
-    users.into_iter().map(note).collect()
-}
-
 pub(super) fn step(backup: &Folder) -> Step {
     Step::Restore { taken_at: backup.index.taken_at.clone(), has_secrets: backup.has_secrets() }
 }
@@ -147,27 +130,21 @@ pub(super) fn step(backup: &Folder) -> Step {
 pub(super) fn adopt(
     session: &mut Session,
     backup: &Folder,
-    host: &Destination,
+    setup: &Setup,
     replaces_ca: bool,
 ) -> Result<(), Failure> {
-    let own = spare(session)?.filter(|it| it.serial >= backup.record.serial);
-    let mut record = own.unwrap_or_else(|| backup.record.clone());
+    if let Some(restored) = &setup.restored {
+        save_spare(session, &restored.former)?;
+    }
     let local = &mut session.local;
     let admin = local.own_admin();
     if replaces_ca {
-        let hosts: Vec<_> = record.hosts.iter().map(|it| it.name.clone()).collect();
-        let role = format!("[people]\n{}", files::first_admin_line(&admin));
-        record.set_file(&hosts, &files::person_file(&admin), Some(&role));
         // By this certificate, a later run recognises the backup, and a host that returns.
         let former = local.folder.join("replaced/backup/ca");
         fs::create_dir_all(&former)
             .and_then(|()| fs::write(former.join("ca.crt"), &backup.index.ca))
             .map_err(failed("write", &former))?;
     }
-    let file = local.folder.join(SPARE_FILE);
-    atomicfile::replace(&file, record.encode().as_bytes(), atomicfile::PRIVATE)
-        .map_err(failed("write", &file))?;
-
     if local.record.hosts.is_empty() {
         local.save_hosts(backup.index.hosts.clone(), &[])?;
     }
@@ -179,26 +156,14 @@ pub(super) fn adopt(
     local.record.restore = Some(Restore {
         taken_at: backup.index.taken_at.clone(),
         restored: Vec::new(),
-        host: Some(host.clone()),
+        host: setup.hosts.first().cloned(),
     });
     local.save()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::local::Record;
-
-    #[test]
-    fn services_with_one_port_are_named() {
-        let golden = include_str!("../../plan/tests/record.golden.json");
-        let mut record = FleetRecord::decode(golden).unwrap().unwrap();
-        assert_eq!(shared_ports(&record), [""; 0]);
-
-        let web = record.services[&"web".parse::<model::ServiceName>().unwrap()].clone();
-        record.services.insert("shop".parse().unwrap(), web);
-        assert!(shared_ports(&record).concat().starts_with("shop, web all use port 8080"));
-    }
 
     #[test]
     fn restore_is_unfinished_only_on_its_own_host() {

@@ -13,7 +13,7 @@ use super::{
     Options, refuse,
     survey::{Survey, Surveyed},
 };
-use crate::{commands::replace_ca, join, record::FleetRecord};
+use crate::{commands::replace_ca, join, options::Setup, record::FleetRecord};
 
 /// The steps run in this order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +38,8 @@ pub enum Step {
     Grant { host: HostId, service: ServiceName, secrets: String },
     MoveSite { urls: String, front: HostId },
     ApplyRecord,
+    // `ApplyRecord` carries it out, because it waits for the certificates of all sites.
+    RenewSites(HostId),
     Choose(Option<HostId>),
 }
 
@@ -65,6 +67,7 @@ impl fmt::Display for Step {
             Self::Grant { host, service, secrets } => format!("grant {host} the secrets of {service}: {secrets}"),
             Self::MoveSite { urls, front } => format!("serve {urls} from {front}, with its stored options; install Caddy and runc if needed. Point its DNS records to {front} first"),
             Self::ApplyRecord => "update the hosts' lists and Caddy's sites; a reload of Caddy closes WebSockets".into(),
+            Self::RenewSites(host) => format!("restart Caddy on {host}, so that it renews an expired certificate; its sites close for up to 5 s"),
             Self::Choose(Some(host)) => format!("continue from the disk of {host}: the other hosts move to its releases and secrets"),
             Self::Choose(None) => "continue from the log: newer releases and secrets on the hosts are discarded".into(),
         })
@@ -77,8 +80,14 @@ pub struct Plan {
     pub notes: Vec<String>,
     pub new_ca: Option<replace_ca::Plan>,
     pub(super) ca: Option<String>,
+    /// The fleet's record before the steps.
+    pub(super) record: FleetRecord,
     /// The record that [`Step::KeepRecord`] saves.
     pub(super) kept_record: Option<FleetRecord>,
+    /// The options with which `setup` carries out [`Step::Rebuild`].
+    pub(super) rebuild: Option<Setup>,
+    /// The services that the backup has, but that the recovery cannot start. It then fails.
+    pub stay_down: BTreeSet<ServiceName>,
     pub(super) installs_caddy: bool,
     /// The host for the sites that have lost all their front hosts.
     pub(super) spare_front: Option<HostId>,
@@ -88,12 +97,39 @@ pub struct Plan {
 }
 
 impl Plan {
+    pub fn lines(&self, fleet: &HostId) -> Vec<String> {
+        let steps = (1..).zip(&self.steps).map(|(number, step)| format!("{number}. {step}"));
+        [vec![format!("plan for fleet {fleet}")], steps.collect(), self.notes.clone()].concat()
+    }
+
+    /// If not, the fleet is rebuilt.
+    pub fn has_survivors(&self) -> bool {
+        !self.survivors.is_empty()
+    }
+
     pub(super) fn hosts(&self) -> impl Iterator<Item = &Surveyed> {
         self.survivors.iter().chain(&self.returning)
     }
 
     pub(super) fn has(&self, name: &HostId) -> bool {
         self.hosts().any(|it| it.name == *name)
+    }
+
+    /// Repairs the sites whose certificates have expired. Those that are only about to expire need
+    /// another command, which their notices name.
+    pub(super) fn check_certificates(&mut self, status: &StatusResponse) {
+        let expired = status.hosts_with_notice(Notice::SITE_EXPIRED);
+        let fronts: Vec<HostId> =
+            expired.filter_map(|name| name.parse().ok()).filter(|name| self.has(name)).collect();
+        self.steps.extend(fronts.into_iter().map(Step::RenewSites));
+
+        // A plan with steps may renew them, and its notes are also shown afterwards.
+        if self.steps.is_empty() {
+            let due =
+                status.notices.iter().filter(|notice| notice.text.starts_with(Notice::RENEWAL_DUE));
+            self.notes
+                .extend(due.map(|notice| format!("{}: {}", join(&notice.hosts), notice.text)));
+        }
     }
 
     /// Names the hosts that are up, do not follow the log, and are not repaired by

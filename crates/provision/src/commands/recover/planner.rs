@@ -32,18 +32,18 @@ impl Plan {
             return rebuild::plan(survey, args);
         }
         let names = crate::join(hosts.iter().map(|it| &it.name));
+        if args.from.is_some() {
+            let text =
+                format!("{names} still has an agent's state, which may be newer than the backup");
+            let next = "a backup is only for a fleet that has lost all hosts. If you have just recovered from it, nothing is left to do. To repair these hosts, omit --from";
+            return refuse(text, next);
+        }
         if let Some(new) = bare.first() {
             let cause =
                 format!("it is not set up, and the fleet still has hosts that answer: {names}");
             let next =
                 format!("omit it, and add it afterwards: `deployinator setup {}`", new.host.ssh);
             return Err(new.host.refusal(&cause, &next));
-        }
-        if args.from.is_some() {
-            let text =
-                format!("{names} still has an agent's state, which may be newer than the backup");
-            let next = "if you have just recovered from it, nothing is left to do. Otherwise omit --from: if the history is lost, `deployinator status` then shows how to restore it";
-            return refuse(text, next);
         }
 
         let ca = survey.ca.as_deref();
@@ -327,11 +327,10 @@ impl Planner<'_> {
             kind => kind == "key" && agent.keys.contains(&ban.name),
         });
         let address = host.facts.files.address().map(|it| it.to_string());
-        let has_namesake = self
-            .view
-            .hosts
-            .iter()
-            .any(|it| it.host == *name && Some(&it.address) != address.as_ref());
+        let mut members = self.view.hosts.iter();
+        // During a move, the cluster still lists the old address.
+        let has_namesake = !self.survey.local.moving.contains(name)
+            && members.any(|it| it.host == *name && Some(&it.address) != address.as_ref());
 
         let (cause, next) = if is_banned {
             (
@@ -473,8 +472,11 @@ impl Planner<'_> {
             );
         }
 
+        plan.check_certificates(&reference.agent.status);
+
         // Applying the record waits for all hosts, so it also reports one that is cut off.
         let is_unfinished = survey.local.is_recovering
+            || !survey.local.moving.is_empty()
             || plan.hosts().any(|it| it.host.facts.caddy.is_reload_due)
             || !survey.local.pending_grants.is_empty()
             || survey.recorded_names() != plan.hosts().map(|it| it.name.clone()).collect()

@@ -36,22 +36,12 @@ pub async fn apply(
     session.is_confirmed.set(true);
     session.operator = operator.clone();
     session.timeout = args.timeout;
-    let setup = Setup {
-        spare_front: plan.spare_front.clone(),
-        hosts: plan.returning.iter().map(|it| it.host.ssh.clone()).collect(),
-        agent_port: api::DEFAULT_PORT,
-        open_ports: args.open_ports,
-        programs: args.programs.clone(),
-        timeout: args.timeout,
-        https: Https { install: plan.installs_caddy, ..Https::default() },
-        ..Setup::default()
-    };
     if let Some(backup) = &args.folder {
-        if let Some(Step::Rebuild { .. }) = plan.steps.first() {
+        if let Some(setup) = &plan.rebuild {
             super::from_folder::adopt(
                 session,
                 backup,
-                &args.hosts[0],
+                setup,
                 plan.steps.contains(&Step::ReplaceCa),
             )?;
             session.connect().await?;
@@ -71,7 +61,7 @@ pub async fn apply(
     session.local.record.restore.take_if(|_| plan.survivors.is_empty());
     session.local.record.is_recovering |=
         plan.survivors.is_empty() || plan.steps.contains(&Step::ApplyRecord);
-    if plan.survivors.is_empty() {
+    if let Some(setup) = &plan.rebuild {
         return rebuild(session, setup, args).await;
     }
 
@@ -99,6 +89,12 @@ pub async fn apply(
         replace_ca::finish(session, new_ca).await?;
     }
     if plan.steps.contains(&Step::ApplyRecord) {
+        let setup = Setup {
+            spare_front: plan.spare_front.clone(),
+            hosts: plan.returning.iter().map(|it| it.host.ssh.clone()).collect(),
+            https: Https { install: plan.installs_caddy, ..Https::default() },
+            ..args.for_setup()
+        };
         finish(session, &setup).await?;
     }
 
@@ -114,36 +110,24 @@ pub async fn apply(
     let hosts = crate::join(plan.hosts().map(|it| &it.name));
     let mut lines = vec![format!("fleet {} is recovered: {hosts}", session.local.fleet)];
     lines.extend(lost);
-    lines.extend(super::open_decisions(session).await?);
     Ok(lines)
 }
 
 async fn rebuild(
     session: &mut Session,
-    common: Setup,
+    setup: &Setup,
     args: &Options,
 ) -> Result<Vec<String>, Failure> {
     if session.local.record.rebuild.is_some() {
         session.members = cluster::members(&session.client).await;
     }
-    let old_port =
-        session.local.record.hosts.first().and_then(|it| it.agent.rsplit(':').next()?.parse().ok());
-    let setup = Setup {
-        hosts: args.hosts.clone(),
-        rebuild: true,
-        restores_record: true,
-        from: args.from.clone(),
-        agent_port: old_port.unwrap_or(common.agent_port),
-        https: Https { install: true, ..Https::default() },
-        ..common
-    };
-    let mut lines = finish(session, &setup).await?;
+    let mut lines = finish(session, setup).await?;
     lines.extend(lost_hosts::keep_out(session, &args.lost, true).await?);
     Ok(lines)
 }
 
 async fn finish(session: &mut Session, setup: &Setup) -> Result<Vec<String>, Failure> {
-    let summary = setup::run(session, setup).await?;
+    let summary = Box::pin(setup::apply(session, setup)).await?;
     session.local.record.is_recovering = false;
     session.local.save()?;
     Ok(summary.details)

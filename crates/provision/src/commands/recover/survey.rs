@@ -31,6 +31,8 @@ pub(super) struct Survey {
     pub(super) fleet: HostId,
     pub(super) local: crate::local::Record,
     pub(super) record: FleetRecord,
+    /// The newer of this machine's record and the backup's. No host has a part in it.
+    pub(super) own_record: FleetRecord,
     /// Set if the user has chosen between conflicting copies of the record.
     pub(super) resolution: Option<Resolution>,
     /// When this machine last saved the record.
@@ -226,6 +228,7 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
         fleet: local.fleet.clone(),
         local: local.record.clone(),
         record: FleetRecord::default(),
+        own_record: FleetRecord::default(),
         resolution: None,
         spare_date: saved_at.ok().map(|at| humantime::format_rfc3339_seconds(at).to_string()),
         hosts: collect_all(named)?,
@@ -244,6 +247,7 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
             survey.spare_date = Some(backup.index.taken_at.clone());
         }
     }
+    survey.own_record = own.clone().unwrap_or_default();
 
     for known in &local.record.hosts {
         survey.add(session, &known.name, &known.ssh)?;
@@ -266,6 +270,9 @@ pub(super) async fn run(session: &mut Session, args: &Options) -> Result<Survey,
             resolved?;
             break;
         }
+    }
+    if let Some(own) = own.filter(|_| args.folder.is_none()) {
+        crate::import::report::rebuild(session, &own, &survey.record);
     }
 
     let mut last_error = None;

@@ -80,6 +80,7 @@ fn fleet(size: u8) -> Survey {
     Survey {
         fleet: "prod".parse().unwrap(),
         local,
+        own_record: record.clone(),
         record,
         resolution: None,
         spare_date: Some("today".into()),
@@ -142,6 +143,19 @@ fn healthy_fleet_needs_nothing() {
 fn add_notice(survey: &mut Survey, host: &str, prefix: &str) {
     let notice = v1::Notice { hosts: vec![host.into()], text: prefix.into() };
     survey.hosts.iter_mut().for_each(|it| it.agent.status.notices.push(notice.clone()));
+}
+
+#[test]
+fn only_an_expired_site_certificate_restarts_caddy() {
+    let mut survey = fleet(3);
+    add_notice(&mut survey, "h1", v1::Notice::RENEWAL_DUE);
+    let Plan { steps, notes, .. } = Plan::new(&survey, &options("")).unwrap();
+    assert!(steps.is_empty());
+    assert_eq!(notes, ["h1: needs a renewal now"]);
+
+    add_notice(&mut survey, "h2", v1::Notice::SITE_EXPIRED);
+    let renew = Step::RenewSites("h2".parse().unwrap());
+    assert_eq!(plan(&survey, "").unwrap(), [Step::ApplyRecord, renew]);
 }
 
 #[test]

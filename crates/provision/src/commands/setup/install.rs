@@ -1,8 +1,10 @@
 //! The steps that `setup` adds to a change: it starts the agents, and sets up the cluster.
 
+use std::collections::BTreeSet;
+
 use api::{
-    Failure, Operation,
-    v1::{AfterCanary, DrainServicesRequest, GrantSecretsRequest, Policy},
+    Exit, Failure, Operation,
+    v1::{AfterCanary, GrantSecretsRequest, Policy},
 };
 use model::{ServiceName, fleet::since};
 
@@ -12,7 +14,6 @@ use crate::{
     change::Change,
     edit::fleet_file::policy,
     incomplete,
-    local::Restore,
     plan::Edit,
     record::FleetRecord,
     session::{cluster, lost_hosts},
@@ -24,42 +25,13 @@ pub(super) async fn run(
     change: &mut Change,
     backup: Option<&Backup>,
 ) -> Result<Vec<String>, Failure> {
-    change.begin(session).await?;
-    if change.planner.args.restores_record {
-        let bans = backup.map(|it| it.bans.clone()).unwrap_or_default();
-        session.seed_bans(&change.edits()[0], &change.plan.record, bans).map_err(incomplete)?;
-    }
-    let features = change.write(session, true).map_err(incomplete)?;
+    let features = Box::pin(start_cluster(session, change, backup)).await?;
 
     let args = &change.planner.args;
     let hosts = &change.plan.hosts;
-    session.connect().await?;
-    if session.members.is_ok() {
-        let named = hosts.iter().filter(|it| args.hosts.contains(&it.host.ssh));
-        let named: Vec<_> = named.map(|it| it.host.name()).collect();
-        lost_hosts::take_back(session, &named).await.map_err(incomplete)?;
-    }
-    let settings: Vec<_> = hosts.iter().map(|host| &host.settings).collect();
-    cluster::wait(session, &settings).await?;
-    session.local.record.formed = true;
-    session.local.save().map_err(incomplete)?;
-
-    if let Some(backup) = backup {
-        backup.restore(session).await.map_err(incomplete)?;
-        cluster::wait(session, &settings).await?;
-        // A release that the host can fetch by itself would start before its data is back.
-        if session.local.record.restore.is_some() && args.restores_record {
-            let request = DrainServicesRequest {
-                services: settings[0].services.keys().map(ToString::to_string).collect(),
-                by: Some(session.by(Restore::DRAIN_REASON).into()),
-                host: settings[0].agent.host.to_string(),
-            };
-            session.client.operate(Operation::DrainServices(request)).await.map_err(incomplete)?;
-        }
-    }
     let record = &change.plan.record;
-    let restores_limits = args.restores_record || change.planner.transaction.has_gone_back();
-    if args.restores_record || (restores_limits && session.members.is_err()) {
+    let restores_limits = args.restored.is_some() || change.planner.transaction.has_gone_back();
+    if args.restored.is_some() || (restores_limits && session.members.is_err()) {
         session.restore_bans(record).await.map_err(incomplete)?;
     }
     grant_secrets(session, hosts).await?;
@@ -87,9 +59,55 @@ pub(super) async fn run(
         session.warn(&format!("write serial = {serial} into {path} yourself: {error}"));
     }
 
-    let mut sites = change.verify(session).await?;
+    let mut sites = match change.verify(session).await {
+        // A site without a certificate must not keep the others down. `recover` checks it last.
+        Err(failure)
+            if change.planner.args.restores_folder() && failure.exit != Exit::Interrupted =>
+        {
+            session.warn(&format!("{}\n  {}", failure.text, failure.next.unwrap_or_default()));
+            Vec::new()
+        }
+        result => result?,
+    };
     sites.extend(features);
     Ok(sites)
+}
+
+/// Writes the hosts' files, waits for their agents, and restores the backup. Returns the summary's
+/// lines about the sites' features.
+async fn start_cluster(
+    session: &mut Session,
+    change: &mut Change,
+    backup: Option<&Backup>,
+) -> Result<BTreeSet<String>, Failure> {
+    change.begin(session).await?;
+    if change.planner.args.restored.is_some() {
+        let bans = backup.map(|it| it.bans.clone()).unwrap_or_default();
+        session.seed_bans(&change.edits()[0], &change.plan.record, bans).map_err(incomplete)?;
+    }
+    let features = change.write(session, true).map_err(incomplete)?;
+
+    let args = &change.planner.args;
+    let hosts = &change.plan.hosts;
+    session.connect().await?;
+    if session.members.is_ok() {
+        let named = hosts.iter().filter(|it| args.hosts.contains(&it.host.ssh));
+        let named: Vec<_> = named.map(|it| it.host.name()).collect();
+        lost_hosts::take_back(session, &named).await.map_err(incomplete)?;
+    }
+    let settings: Vec<_> = hosts.iter().map(|host| &host.settings).collect();
+    cluster::wait(session, &settings).await?;
+    session.local.record.formed = true;
+    session.local.save().map_err(incomplete)?;
+
+    if let Some(backup) = backup {
+        Box::pin(backup.restore(session)).await.map_err(incomplete)?;
+        cluster::wait(session, &settings).await?;
+    }
+    if let Some(restored) = &args.restored {
+        restored.hold_back(session, &settings[0].agent.host).await.map_err(incomplete)?;
+    }
+    Ok(features)
 }
 
 /// Grants these hosts the secrets of the services that `pending_grants` lists for them.
@@ -114,6 +132,13 @@ async fn grant_secrets(session: &Session, plans: &[Edit]) -> Result<(), Failure>
             let request =
                 GrantSecretsRequest { service: name.to_string(), by, hosts, ..Default::default() };
             client.operate(Operation::GrantSecrets(request)).await?;
+            let is_lost =
+                !service.secrets.is_empty() && service.hosts.iter().all(|host| !host.granted);
+            if is_lost && session.local.record.rebuild.is_none() {
+                session.warn(&format!(
+                    "no host has the secrets of {name}, so it starts only once you set them again: `deployinator secrets import FILE --service {name}`"
+                ));
+            }
         } else if services.iter().any(|other| !other.secrets.is_empty()) {
             session.warn(&format!(
                 "{name} has no secrets, unlike other services. If it needs some: `deployinator secrets import FILE --service {name}`"

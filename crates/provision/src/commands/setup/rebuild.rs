@@ -1,11 +1,14 @@
 //! `setup --rebuild`: recreates a fleet that has lost all of its hosts, with the same name and CA.
 
 mod backup;
+mod restored;
+
+use std::collections::BTreeSet;
 
 use api::{ClientError, Failure, v1};
 use model::fleet::since;
 
-pub(super) use self::backup::Backup;
+pub(crate) use self::{backup::Backup, restored::Restored};
 use super::Summary;
 use crate::{
     Session, apply::certificates, inspect::facts::Host, join, local::CERTIFICATE_DAYS,
@@ -27,16 +30,18 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
     let mut others: Vec<Host> =
         others.filter_map(|it| session.inspect(&it.ssh, None).ok()).collect();
     others.retain(|host| !host.is_foreign(ca.as_deref()));
-    let agent_responds =
-        !matches!(session.client.cluster().await, Err(ClientError::Unreachable { .. }));
     let is_resumed = local.record.rebuild.is_some();
-    check_gone(&new, &others, agent_responds, is_resumed)?;
+    check_gone(&new, &others, agent_responds(session).await, is_resumed)?;
 
     let admin = local.own_admin();
     if !is_resumed {
+        // The record also has the hosts that a colleague has added.
+        let recorded = args.restored.iter().flat_map(|restored| &restored.former.hosts);
+        let mut old_hosts = BTreeSet::from_iter(recorded.map(|host| &host.name));
+        old_hosts.extend(local.record.hosts.iter().map(|host| &host.name));
         session.warn(&format!(
             "make sure that the old {} can never start again: it would run its services beside the new host",
-            join(local.record.hosts.iter().map(|it| &it.name))
+            join(old_hosts)
         ));
     }
     if !is_resumed && !args.ssh.dry_run {
@@ -59,6 +64,11 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
         members.retain(|(name, _)| *name == new.name());
     }
     Ok(backup)
+}
+
+pub(crate) async fn agent_responds(session: &Session) -> bool {
+    let answer = session.client.without_retries().cluster().await;
+    session.members.is_ok() || !matches!(answer, Err(ClientError::Unreachable { .. }))
 }
 
 /// Refuses a rebuild that would create a second cluster. `others` are the fleet's other hosts that
@@ -107,7 +117,7 @@ pub(super) async fn finish(
     );
     lines.push(match &args.from {
         Some(file) => format!("{} is restored. Migrations that it has recorded do not run again", file.display()),
-        None if args.restores_record => "without a backup, its history and quarantines are gone, its bans and policies are those that this machine has seen, and the next push runs its migration".to_owned(),
+        None if args.restored.is_some() => "without a backup, its history and quarantines are gone, its bans and policies are those that this machine has seen, and the next push runs its migration".to_owned(),
         None => "without a backup, its history, policies, gates, quarantines and bans are gone, and the next push runs its migration".to_owned(),
     });
     lines.push("these were lost with the old host. Bring them back in this order:".to_owned());
@@ -115,7 +125,7 @@ pub(super) async fn finish(
         "  your applications' runtimes, and any database that was no service: from your own copies"
             .to_owned(),
     );
-    if !args.restores_record {
+    if args.restored.is_none() {
         lines.push("  your own host settings: `deployinator hosts configure FILE`".to_owned());
     }
     for service in &status.services {
@@ -124,7 +134,7 @@ pub(super) async fn finish(
     }
     let mut people = certificates::people(local);
     people.retain(|(name, _)| *name != local.record.admin);
-    if !people.is_empty() && !args.restores_record {
+    if !people.is_empty() && args.restored.is_none() {
         lines.push(format!(
             "  the roles of {}, whose certificates still work: `deployinator people add NAME --role deployer`",
             join(people.iter().map(|(name, _)| name))

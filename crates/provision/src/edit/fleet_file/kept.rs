@@ -33,6 +33,7 @@ impl FleetFile {
                 |host: &str| same.clone().any(|(_, key, _)| key[0] != "host" || key[1] == host);
             if hosts_of(&key, &exported).all(is_stated)
                 || is_default(&parts(&setting), &value, admin)
+                || is_shared_account(&setting, &value, &exported)
             {
                 continue;
             }
@@ -155,6 +156,15 @@ fn hosts_of<'a>(key: &'a Key, exported: &'a Values) -> impl Iterator<Item = &'a 
         (table, ["host", host, "ssh"]) => (table != "host" || *host == key[1]).then_some(*host),
         _ => None,
     })
+}
+
+/// Whether the setting gives a service the account of another one, as `setup` does for a shared
+/// folder.
+fn is_shared_account(setting: &Key, value: &Value, exported: &Values) -> bool {
+    let is_account = |key: &Key| matches!(parts(key)[..], ["service", _, "user"]);
+    let mut others = exported.iter().map(|(key, value)| (on_hosts(key), value));
+    is_account(setting)
+        && others.any(|(key, other)| is_account(&key) && key != *setting && other == value)
 }
 
 /// Whether `setup` chooses this value if a file has none.

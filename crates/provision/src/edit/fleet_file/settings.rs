@@ -89,6 +89,19 @@ pub(crate) fn rewrite(text: &mut String, change: impl FnOnce(&mut Values)) {
     }
 }
 
+/// Adds the values of `part` that a file lacks. Both texts stay as they are if TOML allows that.
+pub(crate) fn add_missing(text: &mut String, part: &str) {
+    let [Some(own), Some(added)] = [text.as_str(), part].map(files::parse) else { return };
+    let merged = files::merge(Table::clone(&added).into(), Table::clone(&own).into());
+    let merged = merged.as_table().map(|table| flatten(table, &[])).unwrap_or_default();
+    let appended = format!("{text}\n{part}");
+    if values_in(&appended) == merged {
+        *text = appended;
+    } else {
+        rewrite(text, |values| *values = merged);
+    }
+}
+
 /// Removes a key or table from the files of `setup`.
 pub(crate) fn unset(files: &mut ConfigFiles, name: &str) {
     let is_named = |key: &Key| (1..=key.len()).any(|length| dotted(&key[..length]) == name);
@@ -224,6 +237,11 @@ impl FleetFile {
     pub(crate) fn services_of(&self, host: &HostId) -> Vec<ServiceName> {
         let own = self.services.iter().filter(|(_, table)| table.hosts.contains(host));
         own.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// A value in the `settings` of a service.
+    pub(crate) fn setting(&self, service: &ServiceName, name: &str) -> Option<&Value> {
+        self.services.get(service)?.settings.get(name)
     }
 
     /// The value of one of the [`PORT_KEYS`].

@@ -132,6 +132,16 @@ reload_caddy() {
     touch "$last_reload"
 }
 
+# If check_caddy could not check the files, only a reload is safe.
+restart_caddy() {
+    if has_hidden_settings; then
+        reload_caddy ""
+    else
+        since=$(date +%s)
+        timeout 100 systemctl restart caddy 2> /dev/null || reject_configuration "$(caddy_log "$since")"
+    fi
+}
+
 # Without --force, Caddy only confirms the configuration that it runs.
 end_caddy_reload() {
     ! is_caddy_stuck || run_caddy reload > /dev/null || true
@@ -184,7 +194,10 @@ is_site_down() {
 }
 
 report_certificate() {
-    certificate=$(connect_to_site "$1" < /dev/null | openssl x509 -noout -issuer -enddate -checkend 0 2> /dev/null) || return 1
+    certificate=$(connect_to_site "$1" < /dev/null | openssl x509 -noout -issuer -enddate -checkend 0 2> /dev/null) || {
+        [ -z "$certificate" ] || report expired "$(printf '%s\n' "$certificate" | sed -n 's/^notAfter=//p')"
+        return 1
+    }
     report issuer "$(printf '%s\n' "$certificate" | sed -n 's/^issuer= *//p')"
     report expiry "$(printf '%s\n' "$certificate" | sed -n 's/^notAfter=//p')"
 }
@@ -230,4 +243,7 @@ await_service() {
         [ "$(date +%s)" -lt "$deadline" ] || { report maintenance && return; }
         sleep 1
     done
+    # A site that waits for its first certificate accepts the connection, and fails the handshake.
+    connect_to_site "$1" < /dev/null | grep -q '^CONNECTED' || report refused
+    report_certificate "$1" || true
 }

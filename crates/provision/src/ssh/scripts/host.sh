@@ -20,6 +20,18 @@ fail() {
     exit 1
 }
 
+# On a new host, Caddy's account does not exist yet. Then only its group or everyone can have access.
+caddy_may_read() {
+    if ! setpriv --reuid=65534 true 2>/dev/null; then
+        [ -f "$1" ]
+    elif id caddy >/dev/null 2>&1; then
+        setpriv --reuid=caddy --regid="$(id -g caddy)" --init-groups test -r "$1"
+    else
+        group=$(getent group caddy | cut -d: -f3)
+        setpriv --reuid=65534 --regid="${group:-65534}" --clear-groups test -r "$1"
+    fi
+}
+
 # The prefix separates our output from that of login scripts.
 report() {
     printf '\ndeployinator-setup %s %s\n' "$1" "$(printf %s "${2-}" | tr '\n' ' ')"
@@ -253,6 +265,7 @@ while read -r request argument; do
         read) [ ! -f "$argument" ] || report content "$(hex < "$argument")" ;;
         inspect-disk) inspect_disk "$argument" ;;
         find-file) [ ! -f "$argument" ] || report found "$argument" ;;
+        find-caddy-file) ! caddy_may_read "$argument" || report found "$argument" ;;
         make-folder) [ -d "${argument#* }" ] || install -d -m "${argument%% *}" "${argument#* }" ;;
         remove) rm -f "$argument" ;;
         schedule) touch "$pending.$argument" ;;
@@ -283,6 +296,7 @@ while read -r request argument; do
         import-sites) import_sites ;;
         remove-import) remove_import ;;
         reload-caddy) reload_caddy "$argument" ;;
+        restart-caddy) restart_caddy ;;
         check-caddy) check_caddy ;;
         end-caddy-reload) end_caddy_reload ;;
         read-access-log) read_access_log $argument ;;

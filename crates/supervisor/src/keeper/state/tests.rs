@@ -4,7 +4,7 @@ use model::{Fence, Incarnation, Revision};
 use ports::supervisor::{ExecOptions, KillMode, Launch};
 
 use super::*;
-use crate::record::{NotifyState, Service};
+use crate::record::{NotifyState, ServiceRecord};
 
 fn run(stage: Stage) -> Run {
     Run {
@@ -35,8 +35,8 @@ fn dead_process() -> Identity {
     Identity { started: me.started + 1_000_000, ..me }
 }
 
-fn service(stage: Stage) -> Option<Service> {
-    Some(Service {
+fn service(stage: Stage) -> Option<ServiceRecord> {
+    Some(ServiceRecord {
         run: run(stage),
         auto_restart: false,
         restarts: 2,

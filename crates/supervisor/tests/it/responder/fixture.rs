@@ -67,6 +67,7 @@ impl Fixture {
             path: "/".into(),
             status: 200,
             lenient: false,
+            visitor: false,
             headers: [].into(),
             timeout: Duration::from_secs(2),
         };

@@ -1,6 +1,11 @@
 //! Certificates that expire, and the replacement of a CA.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    ops::Range,
+    path::Path,
+    time::{Duration, SystemTime},
+};
 
 use anyhow::{Result, ensure};
 use demo::trust;
@@ -98,8 +103,8 @@ async fn expiry_warns_and_ca_replacement_keeps_access() -> Result<()> {
 async fn status_reports_expired_host_and_expiring_ca() -> Result<()> {
     let receiver = Receiver::spawn(|_, _| Some(200))?;
     let fixture = TestFleet::headless(3, &receiver.webhook_config("team"))?;
-    let now = std::time::SystemTime::now();
-    let day = std::time::Duration::from_secs(24 * 60 * 60);
+    let now = SystemTime::now();
+    let day = Duration::from_secs(24 * 60 * 60);
     let key = rcgen::KeyPair::generate()?;
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -126,7 +131,12 @@ async fn status_reports_expired_host_and_expiring_ca() -> Result<()> {
     )?;
     fs::write(fixture.dir().join("h3.tls/tls.key"), host_key.serialize_pem())?;
     fixture.fleet.start(2)?;
-    tests::wait_for_output(&fixture, "status", "h3: its certificate expired on").await?;
+    tests::wait_for_output(
+        &fixture,
+        "status",
+        "h3: needs a renewal now, because its certificate expired",
+    )
+    .await?;
     // In the first call the agent's certificate has expired, and in the second the caller's.
     let hint = (5, "an admin renews all certificates: `deployinator");
     expect_exit(&fixture, &tls_environment(&fixture.dir().join("h1.tls")), 2, "status", hint)
@@ -134,4 +144,103 @@ async fn status_reports_expired_host_and_expiring_ca() -> Result<()> {
     expect_exit(&fixture, &tls_environment(&fixture.dir().join("h3.tls")), 0, "status", hint)
         .await
         .map(drop)
+}
+
+const HOUR: Duration = Duration::from_secs(60 * 60);
+
+/// A second CA that all hosts trust, and that issues certificates with any dates.
+struct ExtraCa(rcgen::Issuer<'static, rcgen::KeyPair>);
+
+impl ExtraCa {
+    fn install(fixture: &TestFleet, expiry: SystemTime) -> Result<Self> {
+        let key = rcgen::KeyPair::generate()?;
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.not_after = expiry.into();
+        let pem = params.self_signed(&key)?.pem();
+        for agent in &fixture.fleet.agents {
+            let file = fixture.dir().join(format!("{}.tls/ca.crt", agent.host));
+            fs::write(&file, pem.clone() + &fs::read_to_string(&file)?)?;
+        }
+        Ok(Self(rcgen::Issuer::new(params, key)))
+    }
+
+    /// Keeps the host's key.
+    fn issue(&self, fixture: &TestFleet, host: &str, validity: Range<SystemTime>) -> Result<()> {
+        let folder = fixture.dir().join(format!("{host}.tls"));
+        let key = rcgen::KeyPair::from_pem(&fs::read_to_string(folder.join("tls.key"))?)?;
+        let mut params = rcgen::CertificateParams::default();
+        let name = format!("spiffe://demo/host/{host}").try_into()?;
+        params.subject_alt_names = vec![rcgen::SanType::URI(name)];
+        params.not_before = validity.start.into();
+        params.not_after = validity.end.into();
+        Ok(fs::write(folder.join("tls.crt"), params.signed_by(&key, &self.0)?.pem())?)
+    }
+}
+
+/// Waits until a command has this result for root on a host, who needs no certificate.
+async fn wait_as_root(
+    fixture: &TestFleet,
+    number: usize,
+    command: &str,
+    expected: (i32, &str),
+) -> Result<String> {
+    let socket = fixture.fleet.agents[number].state.join("agent.sock");
+    let command = format!("{command} --agent {}", socket.display());
+    let run = async || expect_exit(fixture, &[], number, &command, expected).await;
+    match poll_until(&command, async || run().await.ok()).await {
+        Ok(output) => Ok(output),
+        Err(_) => run().await,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn check_fails_in_the_last_tenth_of_a_certificates_life() -> Result<()> {
+    let fixture = TestFleet::headless(2, "")?;
+    let now = SystemTime::now();
+    let ca = ExtraCa::install(&fixture, now + 10_000 * HOUR)?;
+    let mut fixture = start_fleet(fixture).await?;
+    let leader = fixture.leader().await?;
+    let host = fixture.fleet.agents[fixture.other_than(&[leader])?].host.clone();
+    let check = async |expected| wait_as_root(&fixture, leader, "status --check", expected).await;
+
+    ca.issue(&fixture, &host, now - 95 * HOUR..now + 5 * HOUR)?;
+    check((1, "needs a renewal now, because its certificate expires")).await?;
+    ca.issue(&fixture, &host, now - 5 * HOUR..now + 5 * HOUR)?;
+    check((0, "its certificate expires")).await?;
+
+    ExtraCa::install(&fixture, now + 6 * 24 * HOUR)?;
+    check((1, "h1, h2: needs a renewal now, because its CA expires")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn root_is_told_that_an_expiry_has_taken_the_majority() -> Result<()> {
+    let fixture = TestFleet::headless(3, "")?;
+    let now = SystemTime::now();
+    let ca = ExtraCa::install(&fixture, now + 10_000 * HOUR)?;
+    let mut fixture = start_fleet(fixture).await?;
+    for (number, host) in [(1, "h2"), (2, "h3")] {
+        fixture.fleet.stop(number).await?;
+        ca.issue(&fixture, host, now - 2 * HOUR..now - HOUR)?;
+        fixture.fleet.start(number)?;
+    }
+
+    // The certificate of h1 is valid, so it learns the cause only from the other hosts.
+    let cause = (69, "a certificate has expired on h2, h3");
+    let socket = fixture.fleet.agents[2].state.join("agent.sock");
+    let drain = format!("hosts drain h3 --reason test --agent {}", socket.display());
+    for output in [
+        wait_as_root(&fixture, 0, "status", cause).await?,
+        wait_as_root(&fixture, 2, "status", cause).await?,
+        expect_exit(&fixture, &[], 2, &drain, cause).await?,
+    ] {
+        ensure!(output.contains("ca renew") && !output.contains("--lost"), "{output}");
+    }
+
+    for host in ["h2", "h3"] {
+        ca.issue(&fixture, host, now - HOUR..now + 1000 * HOUR)?;
+    }
+    wait_as_root(&fixture, 2, "status --check", (0, "")).await.map(drop)
 }

@@ -1,6 +1,6 @@
 //! An outdated copy never passes for the current data.
 
-use super::*;
+use super::{super::data_faults, *};
 
 async fn start_on_one_host() -> Result<TestFleet> {
     start(TestFleet::headless(1, "")?, &format!("{IDLE}\ndata = 'one-host'")).await
@@ -83,7 +83,7 @@ async fn push_waits_for_a_save() -> Result<()> {
     let fixture = start_on_one_host().await?;
     fs::write(stored(&fixture, 0, "large"), vec![1; 60 << 20])?;
     // Nothing reads the archive, so the save stalls.
-    let mut save = cli(&fixture, "data save --to - --yes").stdout(Stdio::piped()).spawn()?;
+    let save = data_faults::save(&fixture).await?;
     wait_for_output(&fixture, "status web", "stopped for a data transfer").await?;
     wait_for_output(&fixture, "status", "STOPPED").await?;
 
@@ -91,7 +91,7 @@ async fn push_waits_for_a_save() -> Result<()> {
     let end_save = async {
         wait_for_output(&fixture, "status web", "h1 is drained").await?;
         let status = run_ok(&fixture, &[0], "status web").await?;
-        save.kill().await?;
+        drop(save);
         Ok(status)
     };
     let (pushed, status) = tokio::try_join!(run_ok(&fixture, &[0], &command), end_save)?;
@@ -107,7 +107,7 @@ async fn check_fails_after_the_log_is_lost_during_a_save() -> Result<()> {
     let mut fixture = start_on_one_host().await?;
     fixture.power_off(1)?;
     fs::write(stored(&fixture, 0, "large"), vec![1; 60 << 20])?;
-    let _save = cli(&fixture, "data save --to - --yes").stdout(Stdio::piped()).spawn()?;
+    let _save = data_faults::save(&fixture).await?;
     wait_for_output(&fixture, "status web", "stopped for a data transfer").await?;
     run_ok(&fixture, &[0], "status --check").await?;
 

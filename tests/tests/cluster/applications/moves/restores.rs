@@ -37,6 +37,29 @@ async fn saved_fleet(config: &str) -> Result<TestFleet> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn restore_names_another_fleets_archive() -> Result<()> {
+    let fixture = saved_fleet("").await?;
+    let output = expect(&fixture, "data restore web --from night.tar --yes", 0).await?;
+    assert!(!output.contains("the fleet"), "{output}");
+
+    // All test fleets have the same name, so this changes the name in the label.
+    let archive = fs::read_to_string(fixture.dir().join("night.tar"))?;
+    let mut foreign = archive.replace(r#""fleet":"demo""#, r#""fleet":"test""#);
+    let record = foreign.rfind("20 comment=").context("the archive has no checksum")?;
+    let checksum = crc32fast::hash(&foreign.as_bytes()[..record]);
+    foreign.replace_range(record..record + 20, &format!("20 comment={checksum:08x}\n"));
+    fs::write(fixture.dir().join("foreign.tar"), foreign)?;
+    let warning = "from the fleet test, but this restores it in the fleet demo";
+    for (option, code) in [("", 64), (" --yes", 0)] {
+        let restore = format!("data restore web --from foreign.tar{option}");
+        let output = expect(&fixture, &restore, code).await?;
+        assert!(output.contains(warning), "{output}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn printed_commands_repeat_a_missing_migration() -> Result<()> {
     let receiver = Receiver::spawn(|_, _| Some(200))?;
     let fixture = saved_fleet(&receiver.webhook_config("ops")).await?;
@@ -158,16 +181,16 @@ async fn restore_leaves_an_unrelated_halt_alone() -> Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the last release"]
-async fn last_release_restores_a_labelled_archive() -> Result<()> {
+tests::for_each_release!(from level 6: old_agent_restores_a_labelled_archive);
+
+async fn old_agent_restores_a_labelled_archive(release: Released) -> Result<()> {
     let new = saved_fleet("").await?;
     let mut old = TestFleet::headless(1, "")?;
     AgentCommand::new(old.agent_program(), &old.fleet.agents[0].config)
         .replace("probe = { kind = \"http\", path = \"/healthz\" }", "")?;
-    old.fleet.agents[0].program = Some(Released::LAST.agent()?);
+    old.fleet.agents[0].program = Some(release.agent()?);
     old.fleet.start_all()?;
-    wait_for_output(&old, "cluster show", &format!("level {}", Released::LAST.level)).await?;
+    wait_for_output(&old, "cluster show", &format!("level {}", release.level)).await?;
     old.set_policy("").await?;
     push(&old, "one", EXCLUSIVE).await?;
 
@@ -245,6 +268,12 @@ async fn missing_disk_is_neither_served_nor_saved() -> Result<()> {
         mount().await?;
         run_ok(&fixture, &[0], "restart --wait").await?;
 
+        // The running service now writes to the folder below the mount point.
+        ensure!(Command::new("umount").arg("--lazy").arg(&folder).status().await?.success());
+        wait_for_output(&fixture, "status", "lacks a disk of web").await?;
+        assert!(run_ok(&fixture, &[0], "status --check").await.is_err());
+        mount().await?;
+
         run_ok(&fixture, &[0], "stop web --reason test --wait --yes").await?;
         ensure!(Command::new("umount").arg(&folder).status().await?.success());
         let save = format!("data save web --to {} --yes", fixture.dir().join("web.tar").display());
@@ -260,6 +289,28 @@ async fn missing_disk_is_neither_served_nor_saved() -> Result<()> {
         })
         .await?;
         run_ok(&fixture, &[0], &save).await?;
+        ensure!(Command::new("umount").arg("--lazy").arg(&folder).status().await?.success());
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn full_data_disk_fails_the_check() -> Result<()> {
+    tests::with_own_mounts(async || {
+        let fixture =
+            start(TestFleet::headless(1, "")?, &format!("{IDLE}\ndata = 'exclusive'")).await?;
+        let folder = stored(&fixture, 0, "");
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", "size=20m", "data"]).arg(&folder);
+        ensure!(mount.status().await?.success());
+        run_ok(&fixture, &[0], "restart --wait").await?;
+        run_ok(&fixture, &[0], "status --check").await?;
+
+        fs::write(folder.join("large"), vec![1; 10 << 20])?;
+        wait_for_output(&fixture, "status", "has a full disk at").await?;
+        assert!(run_ok(&fixture, &[0], "status --check").await.is_err());
         ensure!(Command::new("umount").arg("--lazy").arg(&folder).status().await?.success());
         Ok(())
     })

@@ -1,5 +1,7 @@
 //! After a failure, the output is short, and its advice leaves the application whole.
 
+mod rollbacks;
+
 use anyhow::Context as _;
 
 use super::*;

@@ -23,8 +23,7 @@ const RECORDED_AT: &str = "/tmp/deployinator-released";
 pub(super) async fn restore(fixture: &mut TestFleet, archive: &Path) -> Result<TcpListener> {
     let dir = fixture.dir().to_owned();
     unpack(archive, &dir)?;
-    let service = fixture.agent_program().with_file_name("demo-service");
-    fs::write(dir.join("environment"), format!("DEMO_SERVICE={}\n", service.display()))?;
+    write_environment(fixture)?;
     for agent in &mut fixture.fleet.agents {
         let Agent { config, address, advertised, environment, .. } = agent;
         *address = listen_address(&relocate(config, &dir)?)?;
@@ -32,6 +31,13 @@ pub(super) async fn restore(fixture: &mut TestFleet, archive: &Path) -> Result<T
         environment.push(("DEPLOYINATOR_BOOT_ID".into(), "boot of a test".into()));
     }
     lock_addresses(fixture.fleet.agents[0].address).await
+}
+
+/// Tells the recorded releases where the current build has the demo's service.
+pub(super) fn write_environment(fixture: &TestFleet) -> Result<()> {
+    let service = fixture.agent_program().with_file_name("demo-service");
+    let variables = format!("DEMO_SERVICE={}\n", service.display());
+    Ok(fs::write(fixture.dir().join("environment"), variables)?)
 }
 
 /// Unpacks a recording into `dir`, and relocates its symbolic links and its saved fleet.

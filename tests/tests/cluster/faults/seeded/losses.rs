@@ -2,7 +2,7 @@
 //! operator runs only the commands that the CLI suggests.
 
 use anyhow::Result;
-use tests::{Rng, TestFleet, seeded, wait_for_output, with_own_mounts};
+use tests::{Rng, TestFleet, Visitors, seeded, wait_for_output, with_own_mounts};
 
 use crate::recovery::small_fleets::fixture::Site;
 
@@ -26,6 +26,7 @@ async fn run_scenario(mut rng: Rng) -> Result<()> {
                 fleet.power_off(host)?;
                 fleet.follow_hints().await?;
                 fleet.deploy().await?;
+                fleet.fixture.judge(Visitors::Served).await?;
                 fleet.power_on(host)?;
             }
             2 => fleet.reboot(host).await?,
@@ -34,11 +35,13 @@ async fn run_scenario(mut rng: Rng) -> Result<()> {
                 wait_for_output(&fleet.fixture, "status", "has a full disk").await?;
                 fleet.run("restart --wait").await?;
                 fleet.record_processes().await?;
+                fleet.fixture.judge(Visitors::Served).await?;
                 disks[host].repair()?;
             }
             _ => fleet.damage_logs(&[host])?,
         }
         fleet.follow_hints().await?;
+        fleet.fixture.judge(Visitors::Served).await?;
         if rng.once_in(2) {
             fleet.rotate_secret().await?;
         }

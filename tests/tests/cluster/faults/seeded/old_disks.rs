@@ -1,7 +1,7 @@
 //! A leader, a voter or a learner returns with an earlier copy of its disk.
 
 use anyhow::Result;
-use tests::{Rng, poll_until, seeded, wait_for_output};
+use tests::{Rng, Visitors, poll_until, seeded, wait_for_output};
 
 use crate::recovery::small_fleets::fixture::Site;
 
@@ -51,10 +51,12 @@ async fn restore(mut rng: Rng, member: Member) -> Result<()> {
     // A member reads its assignment from its own replica, so it needs the whole log for these.
     site.follow_hints().await?;
     site.deploy().await?;
+    site.fixture.judge(Visitors::Served).await?;
 
     if member != Member::Learner {
         site.power_off(site.fixture.other_than(&[leader, victim])?)?;
         poll_until("two voters commit", async || site.run("thaw").await.ok()).await?;
+        site.fixture.judge(Visitors::Served).await?;
     }
     Ok(())
 }

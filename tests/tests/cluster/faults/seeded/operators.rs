@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use api::v1;
 use rustix::process::Signal;
 use tests::{
-    Network, Rng, TestFleet, WAIT_TIMEOUT, poll_until, run_cli_with, run_ok, seeded,
+    Network, Rng, TestFleet, Visitors, WAIT_TIMEOUT, poll_until, run_cli_with, run_ok, seeded,
     wait_for_output,
 };
 use tokio::time::sleep;
@@ -352,6 +352,7 @@ impl Team {
         records.check_uniform()?;
         let served = self.fixture.get_mut().served_releases().await?;
         ensure!(served.iter().all(|id| *id == served[0]), "visitors get {served:?}");
+        self.fixture.get_mut().judge(Visitors::Served).await?;
         Ok(records)
     }
 }

@@ -5,6 +5,7 @@
 
 mod assets;
 mod blog;
+mod dry_runs;
 mod files;
 mod jobs;
 
@@ -17,7 +18,8 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use demo::{fleet::Agent, releases::Recipe};
 use tests::{
-    Rng, TestFleet, poll_until, query_release, run_cli, seeded, service_pids, wait_for_output,
+    Rng, TestFleet, Visitors, poll_until, query_release, run_cli, seeded, service_pids,
+    wait_for_output,
 };
 
 use self::{
@@ -45,6 +47,8 @@ async fn data_and_secrets_are_safe() -> Result<()> {
         }
         user.push_until_deletion().await?;
         user.finish_job().await?;
+        user.check().await?;
+        user.make_mistakes().await?;
         user.check().await
     })
     .await
@@ -179,8 +183,13 @@ impl User {
     }
 
     async fn run(&mut self, command: &str, expected: i32) -> Result<String> {
-        eprintln!("$ {command}");
         let agent = self.rng.pick(&Vec::from_iter(self.hosts.clone()));
+        self.run_at(agent, command, expected).await
+    }
+
+    async fn run_at(&self, agent: usize, command: &str, expected: i32) -> Result<String> {
+        eprintln!("$ {command}");
+        Box::pin(self.check_dry_run(agent, command, expected)).await?;
         let (code, output) = run_cli(&self.fixture, &[agent], command).await?;
         ensure!(code == expected, "`{command}` exited with {code}: {output}");
         ensure!(!output.contains(MARKER), "`{command}` shows a secret: {output}");
@@ -399,6 +408,7 @@ impl User {
 
     async fn check(&mut self) -> Result<()> {
         self.check_hosts().await?;
+        self.fixture.judge(Visitors::Served).await?;
 
         let backup = self.fixture.dir().join("backup");
         self.run(&format!("cluster backup --to {}", backup.display()), 0).await?;

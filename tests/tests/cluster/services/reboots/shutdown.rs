@@ -1,13 +1,20 @@
 //! `deployinatord shutdown`, which the agent's unit runs when the host shuts down.
 
-use std::{fs, process::Output};
+use std::{fs, net::TcpListener, process::Output, time::Duration};
 
 use anyhow::Result;
 use api::v1::HostPhase;
 use demo::{fleet::SERVICE, releases::Recipe};
 use localbalancer::TargetState;
-use tests::{RolloutUnderLoad, TestFleet, WAIT_TIMEOUT, policy, poll_until, service_pids};
-use tokio::{process::Command, time::timeout};
+use tests::{
+    AgentCommand, RolloutUnderLoad, TestFleet, WAIT_TIMEOUT, policy, poll_until, query_release_at,
+    run_ok, service_pids,
+};
+use tokio::{
+    process::Command,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 use super::{assert_serves_without_agent, completed_release};
 
@@ -94,5 +101,49 @@ async fn running_migration_finishes_first() -> Result<()> {
     fixture.fleet.start(0)?;
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     assert_eq!(fixture.migration_count("release-1"), 1);
+    Ok(())
+}
+
+/// As with an address that comes late: neither the agent nor the check responder can listen.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn agent_joins_a_service_that_started_without_it() -> Result<()> {
+    const CHECK_PORT: u16 = 8290;
+    let balancer = format!(
+        "balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '200ms', fall = 1, rise = 1 }}\n"
+    );
+    let mut fixture = TestFleet::headless(1, "")?;
+    let agent = &fixture.fleet.agents[0];
+    let address = agent.address;
+    AgentCommand::new(fixture.agent_program(), &agent.config)
+        .replace("[service.web]\n", &format!("[service.web]\n{balancer}"))?;
+    let passes_check = async move || {
+        query_release_at(address.ip(), CHECK_PORT).await.is_ok_and(|body| body == "ok\n")
+    };
+    let _balancer = JoinSet::from_iter([async move {
+        loop {
+            passes_check().await;
+            sleep(Duration::from_millis(200)).await;
+        }
+    }]);
+    fixture.fleet.start_all()?;
+    fixture.fleet.wait_until_formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    let release = completed_release(&fixture).await?;
+    run_ok(&fixture, &[0], "hosts exclude h1 --reason test --yes").await?;
+
+    // `shut_down` would take the responder, which outlives the shutdown, for the service.
+    fixture.fleet.stop(0).await?;
+    assert!(run_shutdown(&fixture, 0).await?.status.success());
+    fixture.power_off(0)?;
+    let taken = [TcpListener::bind(address)?, TcpListener::bind((address.ip(), CHECK_PORT))?];
+    fixture.fleet.start(0)?;
+    assert_serves_without_agent(&mut fixture, 0, &release).await?;
+    let pids = service_pids(&fixture.fleet.agents[0]);
+    drop(taken);
+    fixture.fleet.start(0)?;
+    poll_until("h1 passes its check", async || passes_check().await.then_some(())).await?;
+    let adopted = service_pids(&fixture.fleet.agents[0]);
+    assert!(pids.iter().any(|pid| adopted.contains(pid)), "{pids:?} became {adopted:?}");
     Ok(())
 }

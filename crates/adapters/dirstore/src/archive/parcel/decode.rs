@@ -8,13 +8,13 @@ use std::{
 };
 
 use model::ReleaseId;
+use ports::format::format_bytes;
 
 use super::{BASE_FILE, DIRECTORY, FILE, LINK, MAGIC, contents::Contents};
 use crate::{
     archive::unpack::{MAX_TOTAL_NAME_BYTES, reject_invalid_name},
     error::StoreError,
     layers::LayerHashes,
-    limits::format_bytes,
     listing::{Listing, ListingEntry},
     release_dir::ReleaseDir,
     sharing::{BATCH_FILES, Donor, Unchanged},

@@ -39,7 +39,7 @@ async fn pack_reports_progress_size_and_digest() {
     let summary = pack(&root, &|_, _| true, &mut archive, |so_far| progress = so_far).unwrap();
     assert_eq!((progress.bytes_done, progress.bytes), (34, 34));
     assert_eq!(summary.bytes, archive.len() as u64);
-    assert_eq!(summary.sha256, hex(&Sha256::digest(&archive).into()));
+    assert_eq!(summary.sha256, hex(&Sha256::digest(&archive)));
     assert_eq!(summary.release, fixture.resolve(root.to_str().unwrap()).await.id);
     // The output is standard zstd, with the uncompressed size in its header.
     let length = zstd::zstd_safe::get_frame_content_size(&archive).unwrap();

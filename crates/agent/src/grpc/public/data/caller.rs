@@ -22,7 +22,7 @@ use tonic::{Status, Streaming};
 use super::Output;
 use crate::grpc::auth::revocation::RoleWatch;
 
-/// Short, because the service is down while a save waits for its reader.
+/// Short, because a save that waits for its reader keeps the service down, or its copy on the disk.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

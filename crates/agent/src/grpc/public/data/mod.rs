@@ -2,6 +2,7 @@
 //! and are never forwarded.
 
 mod caller;
+mod save;
 mod transfer;
 
 use std::{collections::BTreeSet, io};
@@ -47,7 +48,7 @@ pub(super) async fn save(
     let handler = async |incoming: Incoming<v1::SaveDataRequest>| {
         let request = incoming.message.clone();
         let (transfer, output) = open(dispatcher, &incoming, request.target.as_ref(), role)?;
-        transfer.spawn(move |transfer, claim| transfer.save(claim, &request));
+        transfer.spawn(move |transfer| transfer.save(&request));
         Ok(output)
     };
     dispatcher
@@ -78,7 +79,7 @@ pub(super) async fn restore(
         let start = &incoming.message;
         let (transfer, output) = open(dispatcher, &incoming, start.target.as_ref(), role)?;
         let archive = (!start.empty).then_some(input);
-        transfer.spawn(move |transfer, claim| transfer.restore(claim, archive));
+        transfer.spawn(|transfer| transfer.with_claim(|claim| transfer.restore(claim, archive)));
         Ok(output)
     };
     dispatcher
@@ -173,13 +174,21 @@ fn describe(
     }
     unused.retain(|path| folders.iter().all(|it| it.path != *path));
 
+    let sites = host::sites::read(dispatcher.context().state.path());
+    let site_of = |name: &ServiceName| {
+        let hold_ms = api::millis(sites.get(name)?.hold_time());
+        Some(v1::DataSite { service: name.to_string(), hold_ms })
+    };
+
     Ok(v1::ListDataResponse {
+        sites: services_of(&folders).iter().filter_map(site_of).collect(),
         unused: unused.iter().map(|path| path.display().to_string()).collect(),
         folders: distinct(&folders).into_iter().map(to_wire).collect(),
         services: services_of(&folders).iter().map(ToString::to_string).collect(),
         obstacle: obstacle.unwrap_or_default(),
         lacks_release,
         refuses_save: refusal.is_some(),
+        fleet: dispatcher.context().settings.cluster.name.to_string(),
     })
 }
 

@@ -1,18 +1,11 @@
-//! The steps of a save and of a restore. Each transfer has its own thread.
+//! The steps of a restore, and those that it shares with a save. Each transfer has its own thread.
 
-use std::{
-    io::{self, BufWriter},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
-use api::{
-    archive::Label,
-    v1::{self, data_response::Item},
-};
+use api::v1::{self, data_response::Item};
 use host::{
     driver::World,
-    transfer::{END_MARKER, Folder, Omissions, Restore, distinct, pack},
+    transfer::{Folder, Restore, distinct},
 };
 use model::{ServiceName, fleet::DataRestore};
 use tokio::runtime::Handle;
@@ -40,13 +33,13 @@ pub(super) struct Transfer {
 }
 
 /// The result to send once the services may start again, unless it was sent before.
-type Outcome = io::Result<Option<v1::DataDone>>;
+pub(super) type Outcome = io::Result<Option<v1::DataDone>>;
 
 impl Transfer {
-    pub(super) fn spawn(self, steps: impl FnOnce(&Self, &Claim) -> Outcome + Send + 'static) {
+    pub(super) fn spawn(self, steps: impl FnOnce(&Self) -> Outcome + Send + 'static) {
         self.audit.announce();
         tokio::task::spawn_blocking(move || {
-            let outcome = self.run(steps);
+            let outcome = steps(&self);
             self.audit.conclude(outcome.as_ref().err().map(describe).as_deref());
             let send = |done| self.caller.send(Item::Done(done));
             if let Err(error) = outcome.and_then(|done| done.map_or(Ok(()), send)) {
@@ -55,55 +48,22 @@ impl Transfer {
         });
     }
 
-    fn run(&self, steps: impl FnOnce(&Self, &Claim) -> Outcome) -> Outcome {
+    /// Runs `steps` as the only transfer of these services, and then lets them start again.
+    pub(super) fn with_claim<T>(
+        &self,
+        steps: impl FnOnce(&Claim) -> io::Result<T>,
+    ) -> io::Result<T> {
         let claim = self.caller.poll(CLAIM_TIMEOUT, || {
             Claim::new(&self.host, &self.caller.services)
                 .ok_or_else(|| format!("another transfer of the data of {}", self.service))
         })?;
-        let outcome = steps(self, &claim);
+        let outcome = steps(&claim);
 
         // After a failure, `data_stops::admit_abandoned` tries again.
         let _ =
             Handle::current().block_on(self.host.context.stop.run_until_cancelled(claim.admit()));
         drop(claim);
         outcome
-    }
-
-    pub(super) fn save(&self, claim: &Claim, request: &v1::SaveDataRequest) -> Outcome {
-        if !self.folders()?.iter().any(Folder::exists) {
-            return Err(io::Error::other(format!("this host has no data of {}", self.service)));
-        }
-        let action = if request.keep_stopped { "move" } else { "save" };
-        let stops = if request.live { Vec::new() } else { self.stop(claim, action)? };
-
-        let mut output = BufWriter::with_capacity(api::DATA_CHUNK_BYTES, &self.caller);
-        let packed = pack(&self.folders()?, &self.label()?.to_comment(), &mut output);
-        // Dropping the writer would wait for a stalled caller again.
-        let rest = output.into_parts().1.unwrap_or_default();
-        let Omissions { special_files: skipped, outside_links } = packed?;
-        if !request.live {
-            claim.check_still_stopped(&stops)?;
-        }
-        self.caller.send(Item::Chunk([&rest[..], &END_MARKER].concat()))?;
-
-        let to_wire = |it: &Stop| {
-            Some(v1::DataStop { service: it.service.to_string(), fence: Some(it.drain?.into()) })
-        };
-        let stopped = stops.iter().filter_map(to_wire).collect();
-        let done = v1::DataDone { stopped, skipped, outside_links, kept: Vec::new() };
-        if !request.keep_stopped {
-            return Ok(Some(done));
-        }
-        self.caller.send(Item::Done(done))?;
-        let _ = self.caller.wait(WAIT_TIMEOUT, std::future::pending::<()>());
-        Ok(None)
-    }
-
-    fn label(&self) -> io::Result<Label> {
-        let status = self.dispatcher.status_before_proposal(Some(&self.service));
-        let status = self.caller.wait(WAIT_TIMEOUT, status)?.services.pop().unwrap_or_default();
-        let host = self.host.link.host().as_str();
-        Ok(Label::new(self.service.clone(), &status, host, host::clock::wall().0))
     }
 
     pub(super) fn restore(
@@ -166,14 +126,14 @@ impl Transfer {
     }
 
     /// Waits for jobs before the drain too, so that the service is not down meanwhile.
-    fn stop(&self, claim: &Claim, action: &str) -> io::Result<Vec<Stop>> {
+    pub(super) fn stop(&self, claim: &Claim, action: &str) -> io::Result<Vec<Stop>> {
         let reason = format!("{action} requested by {}", self.caller_name);
         self.caller.poll(WAIT_TIMEOUT, || claim.check_quiet())?;
         self.caller.wait(WAIT_TIMEOUT, claim.drain(&reason))??;
         self.caller.poll(WAIT_TIMEOUT, || claim.stops())
     }
 
-    fn folders(&self) -> io::Result<Vec<Folder>> {
+    pub(super) fn folders(&self) -> io::Result<Vec<Folder>> {
         let folders = super::find(&self.host, &self.service)?;
         if super::services_of(&folders) != self.caller.services {
             return Err(changed_release());

@@ -12,6 +12,7 @@ use api::{
 };
 use model::{
     ClusterId, HostId,
+    advice::RemoveHost,
     forming::{Lineage, Succession},
 };
 use tonic::Status;
@@ -115,7 +116,10 @@ pub(super) fn check_lost(
     let non_voters: BTreeSet<&str> = lost.difference(&silent).copied().collect();
     if !non_voters.is_empty() {
         let text = format!("cannot rebuild {cluster}: {} did not vote in it", names(&non_voters));
-        let hint = "name only voters; `deployinator hosts remove HOST --reason WHY` removes other hosts once there is a majority again";
+        let hint = &format!(
+            "name only voters; `{}` removes other hosts once there is a majority again",
+            RemoveHost::ANY
+        );
         return Err(refusal::rejected(text, Some(hint)));
     }
     let unnamed: BTreeSet<&str> = silent.difference(&lost).copied().collect();

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::v1::SaveDataRequest;
+use api::v1::{DataStop, SaveDataRequest};
 use provision::backup::{Checksum, DataArchive, Index};
 use tokio::io::AsyncWriteExt as _;
 
@@ -16,7 +16,10 @@ use crate::{
     commands::{
         Context,
         data::transfer::{self, Transfer},
-        shared::scratch::{Scratch, blocking},
+        shared::{
+            privacy, release_download,
+            scratch::{Scratch, blocking},
+        },
     },
     failure::Failure,
 };
@@ -31,6 +34,7 @@ impl Draft {
     pub(super) fn new(parent: &Path, is_quiet: bool) -> Result<Self, Failure> {
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(parent);
         let folder = created.and_then(|()| Scratch::inside(parent)).map_err(unwritable(parent))?;
+        privacy::warn_unless_private(folder.path(), parent);
         Ok(Self { folder, saved: BTreeMap::new(), is_quiet })
     }
 
@@ -38,12 +42,13 @@ impl Draft {
         self.saved.get(&part.file) == Some(&part.basis)
     }
 
+    /// Returns the drains during which the part was saved.
     pub(super) async fn save(
         &mut self,
         context: &Context,
         part: &Part,
         live: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<DataStop>, Failure> {
         self.saved.remove(&part.file);
         let path = self.folder.path().join(&part.file);
         let failed = unwritable(&path);
@@ -62,9 +67,10 @@ impl Draft {
             file.write_all(chunk).await.map_err(&failed)
         };
 
+        let mut stops = Vec::new();
         match &part.source {
             Source::Release(service, id) => {
-                let mut download = context.client.download(service, id).await?;
+                let mut download = release_download::start(&context.client, service, id).await?;
                 let cut = |why| {
                     Failure::unavailable(
                         format!("the download broke off: {why}"),
@@ -79,19 +85,20 @@ impl Draft {
                 let mut save = Transfer::save(
                     context,
                     location,
-                    SaveDataRequest { live, ..Default::default() },
+                    SaveDataRequest { live, copy_first: !live, ..Default::default() },
                 )
                 .await?;
                 while let Some(chunk) = save.next_chunk().await? {
                     write(&chunk).await?;
                 }
+                stops = save.result.stopped;
             }
         }
 
         file.flush().await.map_err(&failed)?;
         file.sync_all().await.map_err(&failed)?;
         self.saved.insert(part.file.clone(), part.basis.clone());
-        Ok(())
+        Ok(stops)
     }
 
     /// Adds the small `files` and the index, and returns the folder's final path.
@@ -141,7 +148,7 @@ impl Draft {
 
 pub(super) fn check_space(parent: &Path, bytes: u64) -> Result<(), Failure> {
     let disk = Path::new(".").join(parent).ancestors().find_map(|it| rustix::fs::statvfs(it).ok());
-    let free = disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
+    let free = disk.map_or(u64::MAX, |it| atomicfile::free_bytes(&it));
     if bytes <= free {
         return Ok(());
     }

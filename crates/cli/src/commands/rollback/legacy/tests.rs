@@ -200,7 +200,7 @@ fn crossed_migrations(script: &str, target: &str) -> String {
     let migrations = script
         .split(' ')
         .filter(|id| id.starts_with('m'))
-        .map(|id| v1::Migration { release: id.into(), host: None, state: state.clone() })
+        .map(|id| v1::Migration { release: id.into(), state: state.clone(), ..Default::default() })
         .collect();
     let (plan, _) = planned(
         ServiceStatus { migrations, ..Default::default() },

@@ -3,6 +3,7 @@
 
 use api::{
     ClientError, Exit,
+    application::Names,
     v1::{Channel, HistoryResponse, Rollout, RolloutKind, ServiceStatus, StatusResponse},
 };
 use model::{RolloutId, ServiceName, output::redact};
@@ -18,7 +19,6 @@ use crate::{
         },
     },
     failure::Failure,
-    render::short,
 };
 
 enum Search<'a> {
@@ -190,10 +190,12 @@ fn replaced_error(
     });
     let (exit, how) =
         if is_rolled_back { (Exit::Failed, "rolled back") } else { (Exit::Superseded, "replaced") };
+    let mut names = Names::default();
+    names.add_rollouts(history.rollouts.iter());
     let text = format!(
         "watch {service}: {} deployed {}, but it was {how} later",
         RolloutId(rollout.id),
-        short(release)
+        names.of(release)
     );
     Failure::new(exit, text, Some(&format!("see `deployinator history --service {service}`")))
 }

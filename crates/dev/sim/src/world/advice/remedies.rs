@@ -192,8 +192,8 @@ impl World {
 
 fn as_request(remedy: Remedy) -> (ServiceName, Request) {
     match remedy {
-        Remedy::RollBack(to, service) => {
-            (service, Request::Revert(Revert { to: Some(to), ..Revert::default() }))
+        Remedy::RollBack(to, mut also) => {
+            (also.remove(0), Request::Revert(Revert { to: Some(to), also, ..Revert::default() }))
         }
         Remedy::Contract(service) => (service, Request::Contract),
         Remedy::Start(service) => (service, Request::Start),

@@ -1,5 +1,27 @@
-//! Grants and releases the migration lock. A migration starts at most once (P2), and its outcome is
-//! recorded (P3).
+//! The migration lock: permission for one host to run a release's `bin/migrate`.
+//!
+//! The lock is part of the replicated state, and every voter runs this code on each log entry.
+//!
+//! 1. Once the release is staged, the leader's planner picks a host (`planner/migrating.rs`).
+//! 2. `grant_migration` gives that host the lock with a *fence*, a number that only grows.
+//! 3. The host writes the grant to its disk (`host/migration.rs`), and asks the service's
+//!    parent process, its *keeper*, to start the program. The keeper starts it once per fence.
+//! 4. The host reports the start, and then the end. `migration_ended` frees the lock.
+//! 5. After a success, hosts may get the upgrade lock for the release. A failure quarantines the
+//!    release. If the result is unknown, the rollout halts until an operator gives a verdict.
+//!
+//! Guarantees:
+//! - P2: a migration that has started is never started again, unless an operator decides so.
+//! - P5: the lock does not expire, because a silent holder may still be migrating. Only the
+//!   holder's report, its termination or removal, or `locks break` frees the lock. Without a
+//!   report, the result is unknown.
+//!
+//! Limits:
+//! - Breaking the lock does not stop a program that still runs.
+//! - The host stops a program at `deadlines.migrate`. Its result is then unknown too.
+//! - If the policy migrates per host, each host runs the migration once, one after the other.
+//! - The same lock covers `bin/contract`, which also runs once, and the backup before either
+//!   program, which may run twice.
 
 use std::sync::Arc;
 
@@ -11,25 +33,9 @@ use crate::{
     },
 };
 
-impl Service {
-    /// Whether the lock's holder has reported that its program started. Not recorded for a backup,
-    /// which may run twice.
-    pub(in crate::fleet) fn has_started(&self, lock: &MigrationLock) -> bool {
-        let state = match lock.task {
-            Task::Migrate => self
-                .migrations()
-                .get(&lock.release.id)
-                .map(|migrations| migrations.state_for(&lock.host)),
-            Task::Contract => self.contract().map(|contract| &contract.state),
-            Task::BackupForMigrate | Task::BackupForContract => None,
-        };
-        matches!(state, Some(MigrationState::Running { started: true, .. }))
-    }
-}
-
 impl ServiceContext<'_> {
     /// Gives `host` the migration lock for `release`, if the lock is free and the migration was
-    /// never started.
+    /// never started. `backed_up` says that the host has just made the backup that comes first.
     pub(in crate::fleet) fn grant_migration(
         &mut self,
         host: &HostId,
@@ -73,6 +79,8 @@ impl ServiceContext<'_> {
             return Err(freeze.refusal());
         }
 
+        // This takes the lock. If a backup is due first, the host gets the lock for the backup, and
+        // the backup's success calls this function again.
         let is_granted = self.lock_for(Task::Migrate, host, &release, backed_up)?;
         if let Some(id) = starting {
             self.mark_started(id);
@@ -93,46 +101,8 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Looks up a release that may be migrated now: the active rollout's target, or the last
-    /// completed release.
-    fn migratable(&self, id: &ReleaseId) -> Result<(Release, Option<RolloutId>), Refusal> {
-        let active = self.service.active().filter(|active| {
-            let phase = matches!(active.phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
-            phase && active.paused.is_none()
-        });
-        let target = active.and_then(|active| Some((active.target.clone()?, Some(active.id))));
-        let completed = self.service.last_completed().map(|release| (release.clone(), None));
-        let found =
-            [target, completed].into_iter().flatten().find(|(release, _)| release.id == *id);
-        found.ok_or(Refusal::NoRollout)
-    }
-
-    pub(in crate::fleet) fn migration_started(
-        &mut self,
-        host: &HostId,
-        fence: Fence,
-    ) -> Result<(), Refusal> {
-        let lock = self.lock_of(host, fence)?.clone();
-        let release = lock.release.id.clone();
-        let state = MigrationState::Running { host: host.clone(), started: true };
-        if lock.task != Task::Migrate {
-            if lock.task == Task::Contract {
-                self.set_contract_state(state.clone());
-            }
-            self.emit_task(&lock, state);
-            return Ok(());
-        }
-        if let Some(migrations) = self.service.database.migrations.get_mut(&release) {
-            if *migrations.state_for(host) == state {
-                return Ok(());
-            }
-            Arc::make_mut(migrations).set(host, state.clone());
-        }
-        let rollout = self.rollout_to(&release).map(|rollout| rollout.id);
-        self.emit(rollout, Some(host), EventKind::Migration { release, state });
-        Ok(())
-    }
-
+    /// Frees the lock and records the result. A report from another host, or with another fence, is
+    /// refused.
     pub(in crate::fleet) fn migration_ended(
         &mut self,
         host: &HostId,
@@ -162,8 +132,8 @@ impl ServiceContext<'_> {
                 MigrationState::Unknown { host: host.clone(), reason: reason.clone(), tail }
             }
             MigrationEnd::NotStarted { reason } => {
-                // Count this toward the backoff, or a host that cannot start the program would be
-                // retried in a tight loop.
+                // The attempt counts toward the host's backoff. Otherwise the planner would retry a
+                // host that cannot start the program in a tight loop.
                 let host_service = self.host_mut(host)?;
                 host_service.abandoned = host_service.abandoned.saturating_add(1);
                 host_service.abandoned_reason = Some(reason.clone());
@@ -174,6 +144,49 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
+    /// Looks up a release that may be migrated now: the active rollout's target, or the last
+    /// completed release.
+    fn migratable(&self, id: &ReleaseId) -> Result<(Release, Option<RolloutId>), Refusal> {
+        let active = self.service.active().filter(|active| {
+            let phase = matches!(active.phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
+            phase && active.paused.is_none()
+        });
+        let target = active.and_then(|active| Some((active.target.clone()?, Some(active.id))));
+        let completed = self.service.last_completed().map(|release| (release.clone(), None));
+        let found =
+            [target, completed].into_iter().flatten().find(|(release, _)| release.id == *id);
+        found.ok_or(Refusal::NoRollout)
+    }
+
+    /// Records the holder's report that its program has started.
+    pub(in crate::fleet) fn migration_started(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+    ) -> Result<(), Refusal> {
+        let lock = self.lock_of(host, fence)?.clone();
+        let release = lock.release.id.clone();
+        let state = MigrationState::Running { host: host.clone(), started: true };
+        if lock.task != Task::Migrate {
+            if lock.task == Task::Contract {
+                self.set_contract_state(state.clone());
+            }
+            self.emit_task(&lock, state);
+            return Ok(());
+        }
+        if let Some(migrations) = self.service.database.migrations.get_mut(&release) {
+            if *migrations.state_for(host) == state {
+                return Ok(());
+            }
+            Arc::make_mut(migrations).set(host, state.clone());
+        }
+        let rollout = self.rollout_to(&release).map(|rollout| rollout.id);
+        self.emit(rollout, Some(host), EventKind::Migration { release, state });
+        Ok(())
+    }
+
+    /// Frees the lock at an operator's request. The migration's result becomes unknown, and a
+    /// backup counts as failed.
     pub(in crate::fleet) fn break_migration_lock(
         &mut self,
         by: &Operator,
@@ -188,7 +201,8 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    /// Frees the lock of a host that has left the service. The result becomes unknown.
+    /// Frees the lock of a host that has left the service. The migration's result becomes unknown,
+    /// and a backup counts as failed.
     pub(in crate::fleet) fn free_migration_lock_of(&mut self, host: &HostId) {
         if let Some(lock) = self.service.database.lock.take_if(|lock| lock.host == *host) {
             let reason = "its host departed while it had the migration lock".to_owned();
@@ -197,6 +211,7 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// The lock, if `host` holds it under this fence.
     fn lock_of(&self, host: &HostId, fence: Fence) -> Result<&MigrationLock, Refusal> {
         let lock = self.service.migration_lock();
         let actual =
@@ -207,5 +222,21 @@ impl ServiceContext<'_> {
                 actual,
             }
         })
+    }
+}
+
+impl Service {
+    /// Whether the lock's holder has reported that its program started. The start of a backup is
+    /// not recorded, because a backup may run twice.
+    pub(in crate::fleet) fn has_started(&self, lock: &MigrationLock) -> bool {
+        let state = match lock.task {
+            Task::Migrate => self
+                .migrations()
+                .get(&lock.release.id)
+                .map(|migrations| migrations.state_for(&lock.host)),
+            Task::Contract => self.contract().map(|contract| &contract.state),
+            Task::BackupForMigrate | Task::BackupForContract => None,
+        };
+        matches!(state, Some(MigrationState::Running { started: true, .. }))
     }
 }

@@ -108,7 +108,7 @@ impl ServiceContext<'_> {
         let (first, also) = names.split_first().unwrap_or((&failed.service, &[]));
         let options = PushOptions {
             also: also.to_vec(),
-            downtime: failed.downtime.forced,
+            downtime: failed.downtime.is_from_push(),
             rename_from: None,
         };
         let push = Push {

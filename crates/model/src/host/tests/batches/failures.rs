@@ -59,7 +59,7 @@ fn no_fallback_keeps_the_healthy_batch() {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         without_fallback(&mut fixture).run_until_action(action).crash(0);
         fixture.wait(secs(300));
-        assert!(is_at(&fixture, Step::Idle));
+        assert!(is_at(&fixture, ChangeStep::Idle));
         assert_eq!(fixture.releases(), "-ba");
         assert_eq!(
             fixture.actions[4..],
@@ -77,18 +77,18 @@ fn no_fallback_lets_a_starting_batch_finish() {
             .unhealthy_releases = vec!["b"];
         fixture.run_until(is_stuck).instances[1].unhealthy_releases.retain(|_| !recovers);
         assert_eq!(fixture.wait(secs(600)).releases(), releases);
-        assert!(is_at(&fixture, Step::Idle));
+        assert!(is_at(&fixture, ChangeStep::Idle));
     }
 }
 
 #[test]
 fn no_fallback_stops_instances_that_fail_the_soak() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    without_fallback(&mut fixture).run_until(|fixture| is_at(fixture, Step::Soaking));
+    without_fallback(&mut fixture).run_until(|fixture| is_at(fixture, ChangeStep::Soaking));
     fixture.instances[0].unhealthy_releases = vec!["b"];
     fixture.instances[2].unhealthy_releases = vec!["b"];
     assert_eq!(fixture.wait(secs(300)).releases(), "-b-");
-    assert!(is_at(&fixture, Step::Idle));
+    assert!(is_at(&fixture, ChangeStep::Idle));
 }
 
 /// Instances 1 and 2 run `a` and fail their probes until they are restarted.

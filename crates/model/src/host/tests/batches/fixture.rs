@@ -7,7 +7,7 @@ use crate::{
     Fence, ReleaseId, Revision, Timestamp,
     fleet::{Report, ServiceAssignment},
     host::{
-        Answer, Effect, Event, Exit, Host, Ledger, Observation, PrestartResult, ProbeError,
+        Answer, Effect, Event, Exit, HostMachine, Ledger, Observation, PrestartResult, ProbeError,
         Process, Setup, Stored, TargetHealth, merge_observations,
     },
 };
@@ -31,7 +31,7 @@ pub(super) struct Instance {
 }
 
 pub(super) struct Fixture {
-    pub(super) host: Host,
+    pub(super) host: HostMachine,
     setup: Setup,
     pub(super) now: Timestamp,
     /// The serialized ledger.
@@ -66,7 +66,7 @@ impl Fixture {
             keep_running: true,
         };
         let mut fixture = Self {
-            host: Host::new(setup, ledger.clone()),
+            host: HostMachine::new(setup, ledger.clone()),
             setup,
             now: Timestamp(1_000_000),
             disk: serde_json::to_string(&Stored::from(ledger)).unwrap(),
@@ -97,8 +97,10 @@ impl Fixture {
     }
 
     pub(super) fn restart_agent(&mut self) {
-        self.host =
-            Host::new(self.setup, serde_json::from_str::<Stored>(&self.disk).unwrap().into());
+        self.host = HostMachine::new(
+            self.setup,
+            serde_json::from_str::<Stored>(&self.disk).unwrap().into(),
+        );
         self.events = [Event::Booted].into();
         self.assign();
     }
@@ -222,7 +224,7 @@ impl Fixture {
                     if healths.len() == 1 { healths.remove(0) } else { TargetHealth::Initial };
                 Event::TargetHealthRead { ticket, age: Duration::ZERO, result: Ok(health) }
             }
-            Effect::Probe { ticket } => {
+            Effect::Probe { ticket, .. } => {
                 let passes = selected.iter().all(|number| self.is_healthy(*number));
                 Event::Probed {
                     ticket,

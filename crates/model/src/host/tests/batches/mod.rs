@@ -8,7 +8,7 @@ use fixture::Fixture;
 use super::{world::report_name, *};
 use crate::{
     fleet::{Cause, Failure, Report},
-    host::{Process, Step, Stored},
+    host::{ChangeStep, Process, Stored},
 };
 
 const ONE_AT_A_TIME: Setup = Setup { instances: 3, instances_at_once: Some(1), ..WITH_BALANCER };
@@ -38,7 +38,7 @@ fn failure(fixture: &Fixture) -> &Failure {
     failures.next().expect("a failure should be reported")
 }
 
-fn is_at(fixture: &Fixture, step: Step) -> bool {
+fn is_at(fixture: &Fixture, step: ChangeStep) -> bool {
     fixture.host.ledger().change.as_ref().is_some_and(|change| change.phase.step() == Some(step))
 }
 
@@ -160,7 +160,7 @@ fn late_instance_failure_fails_the_change() {
 #[test]
 fn instance_that_fails_the_soak_is_rolled_back_first() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("b").run_until(|fixture| is_at(fixture, Step::Soaking)).instances[1]
+    fixture.change_to("b").run_until(|fixture| is_at(fixture, ChangeStep::Soaking)).instances[1]
         .unhealthy_releases = vec!["b"];
     fixture.run_until_finished();
     assert_eq!(
@@ -247,7 +247,7 @@ fn without_fallback_only_failed_instance_is_stopped() {
     fixture.instances[1].unhealthy_releases = vec!["b"];
     fixture.change_to("b").assignment.change.as_mut().unwrap().fallback = false;
     fixture.assign().run_until(is_stuck).wait(secs(300));
-    assert!(is_at(&fixture, Step::Idle));
+    assert!(is_at(&fixture, ChangeStep::Idle));
     assert_eq!(fixture.releases(), "b-a");
 }
 

@@ -5,7 +5,7 @@ use super::{
     recovery::recover,
     *,
 };
-use crate::fleet::{DataReceipt, LEVEL_6, LEVEL_7, ReceiptState};
+use crate::fleet::{DataReceipt, LEVEL_6, LEVEL_7, LEVEL_8, ReceiptState};
 
 fn with_data(id: &str, mode: &str) -> Release {
     let keys = serde_json::json!({ "data": format!("{mode:?}") });
@@ -71,6 +71,38 @@ fn first_push_chooses_the_first_host() {
 
     fixture.harness.fleet.level = LEVEL_7;
     assert_eq!(fixture.submit(WEB, request), "h1 b");
+}
+
+/// A fleet of h2 and h3, whose first push has failed.
+fn after_failed_first_push(release: Release) -> Fixture {
+    let mut fixture = Fixture { harness: Harness::new(), failing_action: "h2 b", ..Fixture::new() };
+    for host in [2, 3] {
+        fixture.enrol(host, WEB, false);
+    }
+    fixture.submit(WEB, push(release));
+    assert!(fixture.service(WEB).completed().is_empty() && fixture.service(WEB).active().is_none());
+    fixture
+}
+
+#[test]
+fn corrected_first_push_gets_the_same_host() {
+    let mut fixture = after_failed_first_push(with_data("b", "exclusive"));
+    fixture.enrol(1, WEB, false);
+    let request = push(with_data("c", "exclusive"));
+
+    fixture.harness.fleet.level = LEVEL_7;
+    let refusal = fixture.expect_refusal(WEB, request.clone());
+    assert!(matches!(refusal, Refusal::Rejected(Rejection::DataOnSeveralHosts { .. })));
+
+    fixture.harness.fleet.level = LEVEL_8;
+    assert_eq!(fixture.submit(WEB, request), "h2 c");
+}
+
+#[test]
+fn failed_push_without_a_data_host_may_have_left_data_anywhere() {
+    let mut fixture = after_failed_first_push(plain_release("b"));
+    let refusal = fixture.expect_refusal(WEB, push(with_data("c", "exclusive")));
+    assert!(matches!(refusal, Refusal::Rejected(Rejection::DataOnSeveralHosts { .. })));
 }
 
 #[test]

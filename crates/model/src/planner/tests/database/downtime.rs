@@ -159,3 +159,97 @@ fn downtime_without_hosts_stops_an_admitted_host() {
         "h1 stops, h1 bin/migrate, h1 m"
     );
 }
+
+/// Queues `m1` with downtime behind a rollout that hangs.
+fn queue_push_with_downtime() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.hanging_action = "h1 b";
+    fixture.submit(WEB, push(plain_release("b")));
+    fixture.harness.submit(&name(WEB), push_with(plain_release("m1"), &[], true));
+    fixture.hanging_action = "";
+    fixture
+}
+
+#[test]
+fn push_inherits_the_downtime_of_a_push_that_it_replaces() {
+    for releases in [&["m2"][..], &["m2", "m3"]] {
+        let mut fixture = queue_push_with_downtime();
+        for release in releases {
+            fixture.harness.submit(&name(WEB), push(plain_release(release)));
+        }
+        let warnings = fixture.service(WEB).next().unwrap().warnings.clone();
+        assert!(warnings.iter().any(|it| it.to_string().contains("asked for downtime")));
+
+        let actions = fixture.run();
+        let last = releases.last().unwrap();
+        assert!(actions.contains("h2 stops") && actions.ends_with(last), "{actions}");
+    }
+}
+
+#[test]
+fn push_inherits_no_downtime_if_the_earlier_push_migrates_first() {
+    let mut fixture = Fixture::new();
+    fixture.harness.submit(&name(WEB), push_with(plain_release("m1"), &[], true));
+    fixture.harness.submit(&name(WEB), Request::Pause);
+    fixture.harness.submit(&name(WEB), push(plain_release("m2")));
+    for host in [1, 2] {
+        fixture.report(host, Report::Staged { release: plain_release("m1").id });
+    }
+    fixture.harness.submit(&name(WEB), Request::Resume);
+    let planned_at = fixture.service(WEB).changed;
+    let rollout = fixture.service(WEB).active_id().unwrap();
+    let steps = vec![
+        Step::EndStaging { rollout, dropped: Default::default() },
+        Step::StopHost { rollout, host: h(1) },
+    ];
+    fixture.harness.apply(Mutation::Plan { service: name(WEB), planned_at, steps });
+    let actions = fixture.run();
+    assert_eq!(actions.matches("bin/migrate").count(), 2, "{actions}");
+    assert_eq!(actions.matches("stops").count(), 2, "{actions}");
+}
+
+#[test]
+fn push_without_a_migration_inherits_no_downtime() {
+    let mut fixture = Fixture::new();
+    fixture.harness.submit(&name(WEB), push_with(plain_release("m1"), &[], true));
+    fixture.harness.submit(&name(WEB), push(plain_release("b")));
+    assert!(!fixture.service(WEB).next().unwrap().downtime.requested);
+}
+
+#[test]
+fn deployer_cannot_inherit_a_downtime_that_bypasses_alarms() {
+    let alarm = crate::planner::tests::gates::alarm("up", crate::policy::AlarmAction::Halt);
+    let mut fixture = queue_push_with_downtime();
+    fixture.harness.submit(&name(WEB), set_policy(|it| it.alarms = vec![alarm.clone()]));
+    let reply = fixture.harness.apply(Mutation::Request {
+        service: name(WEB),
+        by: Operator::default(),
+        request: push(plain_release("m2")),
+    });
+    assert!(
+        matches!(reply, Reply::Refused(Refusal::Rejected(Rejection::OperatorRequired { .. }))),
+        "{reply:?}"
+    );
+}
+
+#[test]
+fn push_with_downtime_keeps_an_inherited_one_from_being_cancelled() {
+    let mut fixture = queue_push_with_downtime();
+    fixture.harness.submit(&name(WEB), push(plain_release("m2")));
+    fixture.harness.submit(&name(WEB), push_with(plain_release("m2"), &[], true));
+    let downtime = fixture.service(WEB).next().unwrap().downtime;
+    assert!(downtime.forced && downtime.inherited_from.is_none());
+}
+
+#[test]
+fn push_warns_if_it_leaves_out_a_partner_that_awaits_a_downtime() {
+    for (also, warns) in [(&[][..], true), (&[WEB], false)] {
+        let mut fixture = Fixture::partners();
+        fixture.harness.submit(&name(WEB), push_with(plain_release("m1"), &[], true));
+        fixture.harness.submit(&name(WORKER), push_with(plain_release("m2"), also, false));
+        let push = fixture.service(WORKER).rollouts().values().next_back().unwrap();
+        let is_missed = |it: &crate::fleet::Warning| it.to_string().contains("asked to stop web");
+        assert_eq!(push.warnings.iter().any(is_missed), warns, "{:?}", push.warnings);
+        assert_eq!(push.downtime.requested, !warns);
+    }
+}

@@ -105,7 +105,9 @@ fn releases_newer_than_a_restore_must_migrate_again() {
             fixture.submit(WEB, push(versioned_release(id, generation, generation)));
         }
         fixture.submit(WEB, Request::RecordRestore { backup: backups(&fixture)[0].id });
-        assert!(remedies(&fixture).contains(&Remedy::RollBack(plain_release("a").id, name(WEB))));
+        assert!(
+            remedies(&fixture).contains(&Remedy::RollBack(plain_release("a").id, vec![name(WEB)]))
+        );
         assert_eq!(fixture.enrol(4, WEB, true), "");
         fixture.expect_refusal(WEB, Request::Restart);
         fixture.expect_refusal(WEB, push(versioned_release("last", generation, generation)));
@@ -127,7 +129,7 @@ fn explicit_start_migrates_a_restored_database_again() {
         WEB,
         Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
     );
-    assert_eq!(remedies(&fixture), [Remedy::RollBack(plain_release("a").id, name(WEB))]);
+    assert_eq!(remedies(&fixture), [Remedy::RollBack(plain_release("a").id, vec![name(WEB)])]);
     assert!(fixture.submit(WEB, Request::Start).ends_with("h1 bin/migrate, h1 m1, h2 m1"));
 }
 

@@ -52,6 +52,22 @@ fn job_waits_for_a_lost_contract() {
 }
 
 #[test]
+fn rollback_after_a_lost_log_repeats_no_failed_contract() {
+    let mut fixture = Fixture::new();
+    fixture.failing_action = "h1 bin/contract";
+    fixture.submit(WEB, set_policy(|it| it.contract_after = crate::policy::ContractAfter::Manual));
+    fixture.submit(WEB, push(contract_release("b")));
+    fixture.submit(WEB, Request::Contract);
+    let without_contract = Release { schema: schema_release(1, 0).schema, ..plain_release("c") };
+    fixture.submit(WEB, push(without_contract));
+
+    lose_log(&mut fixture);
+    assert_eq!(fixture.submit(WEB, Request::Rollback), "h1 b, h2 b");
+    let contract = fixture.service(WEB).contract().unwrap();
+    assert!(matches!(contract.state, MigrationState::Unknown { .. }), "{contract:?}");
+}
+
+#[test]
 fn job_waits_for_a_lost_migration_per_host() {
     let mut fixture = Fixture::new();
     fixture.submit(WEB, set_policy(|it| it.migrate = MigratePer::Host));

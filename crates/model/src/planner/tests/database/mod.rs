@@ -20,6 +20,7 @@ mod partners;
 mod probation;
 mod recovery;
 mod removed_partners;
+mod retention;
 mod rollbacks;
 mod secrets;
 
@@ -164,6 +165,14 @@ impl Fixture {
             Reply::Done
         );
         self.run()
+    }
+
+    /// Lowers the fleet level. An older agent on h1 keeps it from rising again.
+    fn hold_level(&mut self, level: u32) {
+        self.harness.fleet.level = level;
+        self.harness.apply(Mutation::Enrol(Enrolment { level, ..enrolment(1, WEB, false) }));
+        self.run();
+        assert_eq!(self.harness.fleet.level, level);
     }
 
     /// Makes a request that must be accepted, and returns the hosts' resulting actions.

@@ -214,22 +214,91 @@ fn downtime_needs_a_schema_that_tolerates_the_target() {
     assert_eq!(crash(&mut after_downtime(schema_release(1, 0)), &[1, 2]), "h1 b, h2 b, h3 b");
 }
 
+/// Each `batch` stands for another value.
+fn set_secret(fixture: &mut Fixture, secret: &str, batch: u128, stage: bool) {
+    let grant = SecretsGrant { future_hosts: true, ..Default::default() };
+    fixture.submit(WEB, Request::GrantSecrets(grant));
+    let set = Some((batch.into(), [secret.to_owned()].into()));
+    fixture.submit(WEB, Request::ChangeSecrets(SecretsChange { set, stage, ..Default::default() }));
+}
+
+/// `web` runs `b` with the secret `KEY`.
+fn with_key() -> Fixture {
+    let mut fixture = with_probation(|_| ());
+    set_secret(&mut fixture, "KEY", 1, false);
+    fixture
+}
+
+/// Whether the last request was told that a failure would not be rolled back.
+fn was_warned(fixture: &Fixture) -> bool {
+    let last = fixture.service(WEB).rollouts().values().next_back().unwrap();
+    last.warnings.iter().any(|warning| {
+        matches!(
+            warning,
+            Warning::NoRollbackWithSecrets { .. }
+                | Warning::NoRollbackPastCurrent { .. }
+                | Warning::SecretsOnProbation { .. }
+        )
+    })
+}
+
 #[test]
 fn secrets_of_the_release_need_an_operator() {
-    let mut fixture = with_probation(|_| ());
-    fixture.submit(
-        WEB,
-        Request::GrantSecrets(SecretsGrant { future_hosts: true, ..Default::default() }),
-    );
-    let set = Some((1_u128.into(), ["KEY".to_owned()].into()));
-    fixture.submit(
-        WEB,
-        Request::ChangeSecrets(SecretsChange { set, stage: true, ..Default::default() }),
-    );
+    let mut fixture = with_key();
+    set_secret(&mut fixture, "KEY", 2, true);
     fixture.submit(WEB, push(plain_release("c")));
+    assert!(was_warned(&fixture));
     assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Secrets);
 
     fixture.submit(WEB, push(plain_release("d")));
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Secrets);
+}
+
+#[test]
+fn secret_that_the_old_release_never_had_allows_the_rollback() {
+    let mut fixture = with_key();
+    set_secret(&mut fixture, "NEW", 2, true);
+    fixture.submit(WEB, push(plain_release("c")));
+    assert!(!was_warned(&fixture));
+    for (secret, batch) in [("NEW", 3), ("OTHER", 4)] {
+        set_secret(&mut fixture, secret, batch, false);
+        assert!(!was_warned(&fixture));
+    }
+    set_secret(&mut fixture, "NEW", 5, true);
+    fixture.submit(WEB, push(plain_release("d")));
+    assert!(!was_warned(&fixture));
+
+    assert_eq!(crash(&mut fixture, &[1, 2]), "h1 b, h2 b");
+}
+
+#[test]
+fn new_secret_needs_an_operator_below_level_8() {
+    let mut fixture = with_key();
+    fixture.hold_level(since::ADDED_SECRETS - 1);
+    set_secret(&mut fixture, "NEW", 2, true);
+    fixture.submit(WEB, push(plain_release("c")));
+    assert!(was_warned(&fixture));
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Secrets);
+}
+
+#[test]
+fn secret_that_was_removed_and_set_again_is_not_new() {
+    let mut fixture = with_key();
+    fixture.submit(WEB, push(plain_release("c")));
+    let unset = ["KEY".to_owned()].into();
+    fixture.submit(WEB, Request::ChangeSecrets(SecretsChange { unset, ..Default::default() }));
+    set_secret(&mut fixture, "KEY", 2, false);
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Secrets);
+}
+
+#[test]
+fn changed_secret_needs_an_operator_after_its_restart_has_left_the_history() {
+    let mut fixture = with_key();
+    fixture.submit(WEB, push(plain_release("c")));
+    set_secret(&mut fixture, "KEY", 2, false);
+    for _ in 0..ROLLOUTS_KEPT {
+        fixture.submit(WEB, Request::Restart);
+    }
     assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Secrets);
 }
 
@@ -434,11 +503,9 @@ fn retrial_of_a_partner_proves_nothing() {
 
 #[test]
 fn secrets_that_change_later_need_an_operator() {
-    let mut fixture = on_probation();
-    let grant = SecretsGrant { future_hosts: true, ..Default::default() };
-    fixture.submit(WEB, Request::GrantSecrets(grant));
-    let set = Some((1_u128.into(), ["KEY".to_owned()].into()));
-    fixture.submit(WEB, Request::ChangeSecrets(SecretsChange { set, ..Default::default() }));
+    let mut fixture = with_key();
+    fixture.submit(WEB, push_with(plain_release("c"), &[WORKER], false));
+    set_secret(&mut fixture, "KEY", 2, false);
     let restart = fixture.service(WEB).rollouts().values().next_back().unwrap();
     assert!(restart.warnings.contains(&Warning::SecretsOnProbation { service: name(WEB) }));
     assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Secrets);

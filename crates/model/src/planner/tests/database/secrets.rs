@@ -72,6 +72,18 @@ fn failed_change_rolls_all_back_without_quarantine() {
 }
 
 #[test]
+fn newer_secret_is_still_known_after_many_restarts() {
+    let mut fixture = Fixture::with_secrets();
+    fixture.submit(WEB, push(plain_release("b")));
+    fixture.harness.now.0 += 1;
+    fixture.submit(WEB, set_secret("B", &[], false));
+    for _ in 0..ROLLOUTS_KEPT {
+        fixture.submit(WEB, Request::Restart);
+    }
+    assert_eq!(fixture.service(WEB).secrets_set_since(&plain_release("a")), ["B"].into());
+}
+
+#[test]
 fn staged_change_ships_with_push_and_survives_rollback() {
     let mut fixture = Fixture::with_secrets();
     assert_eq!(fixture.submit(WEB, set_secret("B", &[], true)), "");

@@ -71,7 +71,7 @@ fn rollback_quarantines_a_running_or_completed_push() {
         fixture.wait(seconds);
         assert_refused(
             &fixture.submit_as_operator(Request::Quarantine { release: release("b").id }),
-            "rollback --quarantine",
+            "b is the current release or is being rolled out",
         );
         fixture.submit_as_operator(Request::RollbackAndQuarantine);
         assert_eq!(fixture.wait(90), "aa");

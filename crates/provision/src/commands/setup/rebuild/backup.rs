@@ -10,17 +10,19 @@ use std::{
 use api::{Failure, Operation, v1};
 use model::{
     HostId,
-    fleet::{Ban, Keyring},
+    fleet::{Ban, Fleet, Keyring},
 };
 use serde::{Deserialize, de::IgnoredAny};
 
-use crate::{Session, session::cluster};
+use crate::{Session, backup::state_of, record::files::checksum, session::cluster};
 
-/// A file from `cluster backup`. Only the agent verifies its checksums.
+/// A file from `cluster backup`.
 pub(crate) struct Backup {
     content: Vec<u8>,
     pub(crate) taken_at_ms: u64,
     pub(crate) bans: BTreeSet<Ban>,
+    /// Empty if it is from a later release, which only that release's agent can read.
+    pub(crate) state: Fleet,
     voters: BTreeSet<String>,
     non_voters: BTreeSet<String>,
 }
@@ -28,6 +30,8 @@ pub(crate) struct Backup {
 /// The needed fields of the backup's first JSON line.
 #[derive(Deserialize)]
 struct Header {
+    #[serde(default)]
+    format: u32,
     name: String,
     #[serde(default)]
     taken_at: u64,
@@ -49,9 +53,9 @@ struct State {
 }
 
 impl Backup {
-    pub(super) fn read(path: &Path, fleet: &HostId) -> Result<Self, Failure> {
+    pub(crate) fn read(path: &Path, fleet: &HostId) -> Result<Self, Failure> {
         let unusable = |cause: String| {
-            let next = "name a file from `deployinator cluster backup`, or omit --from";
+            let next = "name a file or an unpacked folder from `deployinator cluster backup`";
             Failure::usage(format!("read the backup {}: {cause}", path.display()), next)
         };
         let mut content = Vec::new();
@@ -63,6 +67,13 @@ impl Backup {
         let state = lines.next().and_then(|line| serde_json::from_slice::<State>(line).ok());
         let (header, state) =
             header.zip(state).ok_or_else(|| unusable("it is not a complete backup".into()))?;
+        // The last line of this format has the checksum of the first two.
+        let last = lines.next().unwrap_or_default();
+        let checked = content.split_inclusive(|byte| *byte == b'\n').take(2).map(<[u8]>::len).sum();
+        let expected = format!(r#"{{"checksum":"{}"}}"#, checksum(&content[..checked]));
+        if header.format == 2 && last.trim_ascii() != expected.as_bytes() {
+            return Err(unusable("it is damaged: its checksum differs".into()));
+        }
         if header.name != fleet.as_str() {
             return Err(unusable(format!("it is of fleet {:?}, not of {fleet}", header.name)));
         }
@@ -73,7 +84,8 @@ impl Backup {
             .collect();
         let non_voters = state.hosts.into_keys().filter(|name| !voters.contains(name)).collect();
         let bans = state.keyring.bans().keys().cloned().collect();
-        Ok(Self { content, bans, taken_at_ms: header.taken_at, voters, non_voters })
+        let state = state_of(&content).unwrap_or_default();
+        Ok(Self { content, bans, state, taken_at_ms: header.taken_at, voters, non_voters })
     }
 
     /// Replaces the new, empty cluster, unless an interrupted run has done so. Removes the backup's
