@@ -6,6 +6,11 @@ resource "aws_s3_bucket" "releases" {
   bucket_prefix = "${var.name}-"
   force_destroy = var.force_destroy
   tags          = var.tags
+
+  lifecycle {
+    # A new name would replace the bucket, from which running hosts get their releases.
+    ignore_changes = [bucket_prefix]
+  }
 }
 
 resource "aws_s3_bucket_public_access_block" "releases" {

@@ -46,6 +46,11 @@ resource "aws_iam_role" "builder" {
       Principal = { Service = "ec2.amazonaws.com" }
     }]
   })
+
+  lifecycle {
+    # A new name would replace the role, and running hosts admit only the old one as a deployer.
+    ignore_changes = [name_prefix]
+  }
 }
 
 resource "aws_iam_role_policy" "builder" {

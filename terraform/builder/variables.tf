@@ -1,7 +1,7 @@
 variable "name" {
   type        = string
   default     = "builder"
-  description = "Name of the instance and its resources, and the runner's label for `runs-on`."
+  description = "Name of the instance and its resources, and the runner's label for `runs-on`. Changing it replaces the instance and its security group; the bucket and the role keep their names."
 
   validation {
     condition     = can(regex("^[a-z][a-z0-9-]{0,30}[a-z0-9]$", var.name))
@@ -82,7 +82,7 @@ variable "signing_key_secret" {
 
 variable "public_key" {
   type        = string
-  description = "Public half of the signing key, from `nix key convert-secret-to-public`."
+  description = "Public half of the signing key, from `nix key convert-secret-to-public`. Hosts that trust only a new key cannot fetch a system or release that the old one signed."
 
   validation {
     condition     = can(regex("^[^:\\s]+:[A-Za-z0-9+/]{43}=$", var.public_key))
@@ -110,7 +110,7 @@ variable "channel" {
 variable "reader_account_ids" {
   type        = list(string)
   default     = []
-  description = "Other AWS accounts whose hosts may read the cache, channel and public key."
+  description = "Other AWS accounts whose hosts may read the cache, channel and public key. A removed account loses access at once."
 
   validation {
     condition     = alltrue([for account in var.reader_account_ids : can(regex("^[0-9]{12}$", account))])

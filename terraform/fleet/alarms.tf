@@ -6,7 +6,7 @@ variable "alarms" {
     allow      = optional(list(string), [])
   })
   default     = null
-  description = "The sources that a policy's alarms may use: CloudWatch, which adds its permission to the role, and URL prefixes. Needs agents of 0.3.0 or later."
+  description = "The sources that a policy's alarms may use: CloudWatch, which adds its permission to the role, and URL prefixes. Needs agents of 0.3.0 or later. Running hosts lose the permission at once if you turn CloudWatch off."
 
   validation {
     condition     = alltrue([for url in flatten(var.alarms[*].allow) : can(regex("^https?://[^/?#*@\\s]+(/[^?#*\\s]*)?$", url))])

@@ -177,10 +177,9 @@ resource "aws_autoscaling_lifecycle_hook" "launch" {
   default_result    = "ABANDON"
 }
 
-# Only a warning, so that existing configurations still apply.
-check "launch_hook" {
-  assert {
-    condition     = var.launch_hook != null
-    error_message = "${var.name} has no launch hook, so an instance refresh can replace every working host with one that serves nothing. Set launch_hook = {}, once new hosts get an agent of 0.5.0 or later."
-  }
+# Exists only in Terraform's state, to show its text in the plan. A `check` block would fail the tests of this module's users.
+resource "terraform_data" "launch_hook_warning" {
+  count = var.launch_hook == null ? 1 : 0
+
+  input = "Warning: ${var.name} has no launch hook, so an instance refresh can replace every working host with one that serves nothing. Set launch_hook = {}, once new hosts get an agent of 0.5.0 or later."
 }

@@ -6,7 +6,7 @@ variable "metrics" {
     security_group_ids = optional(list(string), [])
   })
   default     = null
-  description = "Enables Prometheus metrics, and opens their port to these security groups. The port has no TLS or authentication. Needs agents of 0.3.0 or later."
+  description = "Enables Prometheus metrics, and opens their port to these security groups. The port has no TLS or authentication. Needs agents of 0.3.0 or later. A new port closes the old one at once."
 
   validation {
     condition     = alltrue([for port in var.metrics[*].port : 1 <= port && port <= 65535 && floor(port) == port])

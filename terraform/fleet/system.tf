@@ -13,7 +13,7 @@ variable "system_releases" {
     deadlines        = optional(map(string), {})
   })
   default     = null
-  description = "Enables releases of the whole host; `{}` selects the defaults. The attributes are keys of [system] in docs/configuration.md, except that `channel` is a URL and `allowed_signers` is the contents of the signers file. A NixOS system must also set services.deployinator.settings.system."
+  description = "Enables releases of the whole host; `{}` selects the defaults. The attributes are keys of [system] in docs/configuration.md, except that `channel` is a URL and `allowed_signers` is the contents of the signers file. A NixOS system must also set services.deployinator.settings.system. A new `ssh_port` closes the old one at once."
 
   validation {
     condition     = alltrue([for it in var.system_releases[*] : can(regex("^(s3|https)://[^/]+/.+$", it.channel)) if it.channel != null])

@@ -1,6 +1,6 @@
 variable "name" {
   type        = string
-  description = "Name of the cluster and its Auto Scaling group. Must be unique in the region."
+  description = "Name of the cluster and its Auto Scaling group. Must be unique in the region. Changing it destroys all hosts at once, with the fleet's state and secrets."
 
   validation {
     condition     = can(regex("^[a-z][a-z0-9-]{0,30}[a-z0-9]$", var.name))
@@ -10,7 +10,7 @@ variable "name" {
 
 variable "vpc_id" {
   type        = string
-  description = "ID of the hosts' VPC."
+  description = "ID of the hosts' VPC. A serving fleet cannot move: changing it replaces the hosts' security group at once."
 
   validation {
     condition     = startswith(var.vpc_id, "vpc-")
@@ -35,7 +35,7 @@ variable "people" {
     aws      = optional(string)
     oidc     = optional(object({ issuer = string, claims = map(string) }))
   }))
-  description = "Users and CI jobs, each with a role (viewer, deployer, operator, admin) for all or some services. System releases need an admin, or `@system` in `services`. Each authenticates with `aws` (a user or role ARN, as printed by `aws sts get-caller-identity`), with `oidc` (a CI token), or, if neither is set, with a certificate from `admin_ca`."
+  description = "Users and CI jobs, each with a role (viewer, deployer, operator, admin) for all or some services. System releases need an admin, or `@system` in `services`. Each authenticates with `aws` (a user or role ARN, as printed by `aws sts get-caller-identity`), with `oidc` (a CI token), or, if neither is set, with a certificate from `admin_ca`. Running hosts keep the old list until they are replaced."
 
   validation {
     condition     = anytrue([for person in var.people : person.role == "admin" && person.services == null])
@@ -112,7 +112,7 @@ variable "admin_ca" {
 variable "size" {
   type        = number
   default     = 3
-  description = "Number of hosts."
+  description = "Number of hosts. Lowering it drains and terminates hosts at once."
 
   validation {
     condition     = 1 <= var.size && var.size <= 10000 && floor(var.size) == var.size
@@ -204,7 +204,7 @@ variable "nixos" {
     reboot_for_kernel   = optional(bool, false)
   })
   default     = null
-  description = "For NixOS: the store path of a prebuilt system, or the URL of an object that contains the path, with the caches that serve it and their keys. The first boot adds these two lists to Nix's own. For releases, a list that is not empty replaces Nix's own: include NixOS' cache and its key if releases need them. `release` is a prefix of the image's NixOS version; a year alone selects its latest release that has images. With `store = \"directory\"`, services take folders, archives and container images instead of store paths. With `reboot_for_kernel`, a new host reboots once before its agent starts, if the system's kernel differs from the image's."
+  description = "For NixOS: the store path of a prebuilt system, or the URL of an object that contains the path, with the caches that serve it and their keys. The first boot adds these two lists to Nix's own. For releases, a list that is not empty replaces Nix's own: include NixOS' cache and its key if releases need them. `release` is a prefix of the image's NixOS version; a year alone selects its latest release that has images. With `store = \"directory\"`, services take folders, archives and container images instead of store paths. With `reboot_for_kernel`, a new host reboots once before its agent starts, if the system's kernel differs from the image's. Running hosts lose access to a removed cache in S3 at once."
 
   validation {
     condition     = contains(["nix", "directory"], try(var.nixos.store, "nix"))
@@ -237,7 +237,7 @@ variable "services" {
     files              = optional(map(string), {})
   }))
   default     = {}
-  description = "Services to run: a map from each name to the `fleet` output of its `service` module."
+  description = "Services to run: a map from each name to the `fleet` output of its `service` module. Removing an entry closes its ports at once, and running hosts can no longer register or drain. Renaming a key deletes and recreates its rules, which can fail requests."
 
   validation {
     condition     = alltrue([for service in var.services : service.port != null || length(service.security_group_ids) == 0])
@@ -248,7 +248,7 @@ variable "services" {
 variable "readable_objects" {
   type        = list(string)
   default     = []
-  description = "S3 objects that hosts may read in addition to their channels, such as release archives. Format: BUCKET/KEY, with * as a wildcard."
+  description = "S3 objects that hosts may read in addition to their channels, such as release archives. Format: BUCKET/KEY, with * as a wildcard. Running hosts lose a removed one at once."
 
   validation {
     condition     = alltrue([for object in var.readable_objects : can(regex("^[^/:]+/.+$", object))])
@@ -259,25 +259,25 @@ variable "readable_objects" {
 variable "kms_key_arns" {
   type        = list(string)
   default     = []
-  description = "Customer-managed KMS keys that encrypt channels, readable objects or secrets."
+  description = "Customer-managed KMS keys that encrypt channels, readable objects or secrets. Running hosts lose a removed one at once."
 }
 
 variable "policy_arns" {
   type        = list(string)
   default     = []
-  description = "Additional policies for the hosts' role: those your services need, or AmazonSSMManagedInstanceCore for a shell on images with the SSM agent (NixOS, Ubuntu, Amazon Linux)."
+  description = "Additional policies for the hosts' role: those your services need, or AmazonSSMManagedInstanceCore for a shell on images with the SSM agent (NixOS, Ubuntu, Amazon Linux). Running hosts lose a removed one at once. Add and remove them only at the end of the list, because each later one is detached and attached again."
 }
 
 variable "operator_security_group_ids" {
   type        = list(string)
   default     = []
-  description = "Security groups that may reach the agents' port. Callers still need a role: see `people`."
+  description = "Security groups that may reach the agents' port. Callers still need a role: see `people`. A change acts at once."
 }
 
 variable "operator_cidrs" {
   type        = list(string)
   default     = []
-  description = "Address ranges that may reach the agents' port, such as an office's or a VPN's. Callers still need a role: see `people`."
+  description = "Address ranges that may reach the agents' port, such as an office's or a VPN's. Callers still need a role: see `people`. A change acts at once."
 
   validation {
     condition     = alltrue([for range in var.operator_cidrs : try(cidrsubnet(range, 0, 0) == range, false)])
@@ -288,7 +288,7 @@ variable "operator_cidrs" {
 variable "launch_hook" {
   type        = object({ timeout_seconds = optional(number, 900), warmup_seconds = optional(number) })
   default     = null
-  description = "With `{}`, a new instance counts as healthy only once its services serve, and is terminated if that takes longer than `timeout_seconds`. An instance refresh then waits `warmup_seconds` after each host, or 300 without it. Needs agents of 0.5.0 or later: with older ones, every new instance is terminated."
+  description = "With `{}`, a new instance counts as healthy only once its services serve, and is terminated if that takes longer than `timeout_seconds`. An instance refresh then waits `warmup_seconds` after each host, or 300 without it. Without the hook, a refresh can replace every working host with one that serves nothing. Needs agents of 0.5.0 or later: with older ones, every new instance is terminated."
 
   validation {
     condition     = alltrue([for seconds in var.launch_hook[*].timeout_seconds : 30 <= seconds && seconds <= 7200 && floor(seconds) == seconds])

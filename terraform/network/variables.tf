@@ -11,7 +11,7 @@ variable "name" {
 variable "cidr" {
   type        = string
   default     = "10.0.0.0/16"
-  description = "Address range of the VPC. Each subnet gets a sixteenth of it."
+  description = "Address range of the VPC. Each subnet gets a sixteenth of it. Changing it replaces the VPC, which takes everything in it down."
 
   validation {
     condition     = can(cidrhost(var.cidr, 0)) && try(tonumber(split("/", var.cidr)[1]) >= 16 && tonumber(split("/", var.cidr)[1]) <= 23, false)
@@ -22,7 +22,7 @@ variable "cidr" {
 variable "zones" {
   type        = number
   default     = 3
-  description = "Number of availability zones, each with one subnet. A load balancer needs two; with three, a fleet survives the loss of one."
+  description = "Number of availability zones, each with one subnet. A load balancer needs two; with three, a fleet survives the loss of one. Lowering it takes zones from the load balancer at once, while hosts still run there."
 
   validation {
     condition     = contains([2, 3, 4, 5, 6], var.zones)

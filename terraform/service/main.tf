@@ -20,7 +20,7 @@ resource "aws_lb_target_group" "service" {
   # Six characters are the most that a prefix may have.
   name_prefix = "${trimsuffix(substr(var.name, 0, 5), "-")}-"
   vpc_id      = var.vpc_id
-  # With another port than the service's, an Auto Scaling group would register each host a second time.
+  # Agents register their own ports. This one matters only if you attach the group to an Auto Scaling group.
   port                 = var.port
   protocol             = "HTTP"
   deregistration_delay = var.drain_seconds
@@ -37,6 +37,8 @@ resource "aws_lb_target_group" "service" {
 
   lifecycle {
     create_before_destroy = true
+    # Either would replace the group with an empty one, and running hosts know only the old group's ARN.
+    ignore_changes = [name_prefix, port]
 
     precondition {
       condition     = var.beside == null ? true : abs(var.beside - var.port) >= local.instances
@@ -47,14 +49,6 @@ resource "aws_lb_target_group" "service" {
       condition     = alltrue([for range in local.ports : range.to <= 65535 && (range.to < 7100 || range.from > 7100)])
       error_message = "The instances use consecutive ports, which must end by 65535 and exclude 7100, the agents' port."
     }
-  }
-}
-
-# Only a warning, so that existing configurations still apply.
-check "drain" {
-  assert {
-    condition     = var.worker || var.drain_seconds >= 15
-    error_message = "${var.name} drains for ${var.drain_seconds} s, so its updates may fail requests: a load balancer can use a deregistered target for about 10 s. Set drain_seconds to 15 or more."
   }
 }
 

@@ -32,3 +32,8 @@ output "target_group_arn" {
   description = "ARN of the service's target group, or null for a worker."
   value       = one(aws_lb_target_group.service[*].arn)
 }
+
+output "listener_arn" {
+  description = "ARN of the service's own listener, for another service's `rule`. Null without `listener`."
+  value       = one(aws_lb_listener.service[*].arn)
+}

@@ -1,6 +1,6 @@
 variable "name" {
   type        = string
-  description = "Name of the service, as in `deployinator push --service NAME`. Do not change it later: see `port`."
+  description = "Name of the service, as in `deployinator push --service NAME`. Do not change it later: new hosts would have a service without a release, and would replace the serving ones unchecked."
 
   validation {
     condition     = can(regex("^[a-z][a-z0-9-]{0,30}[a-z0-9]$", var.name))
@@ -12,7 +12,7 @@ variable "worker" {
   type        = bool
   default     = false
   nullable    = false
-  description = "Set to true for a service without a load balancer. It gets no target group, port or probe."
+  description = "Set to true for a service without a load balancer. It gets no target group, port or probe. Setting it later deletes the target group at once."
 
   validation {
     condition     = !var.worker || var.beside == null
@@ -24,13 +24,13 @@ variable "manifest" {
   type        = bool
   default     = false
   nullable    = false
-  description = "Set to true if the release's deployinator.toml defines the service. `port`, `instances` and `health_path` then configure only the load balancer and the security groups, and must fit that file. By default, they also override it on the hosts."
+  description = "Set to true if the release's deployinator.toml defines the service. `port`, `instances` and `health_path` then configure only the load balancer and the security groups, and must fit that file. By default, they also override it on the hosts. Set it only once the running release defines the service, or new hosts cannot serve."
 }
 
 variable "vpc_id" {
   type        = string
   default     = null
-  description = "ID of the VPC of the hosts and the load balancer. Required, except for a worker."
+  description = "ID of the VPC of the hosts and the load balancer. Required, except for a worker. Changing it replaces the target group with an empty one at once."
 
   validation {
     condition     = var.vpc_id == null ? var.worker : startswith(var.vpc_id, "vpc-")
@@ -41,7 +41,7 @@ variable "vpc_id" {
 variable "port" {
   type        = number
   default     = 8080
-  description = "Port that the service listens on. Changing it takes the service down until all hosts are replaced: add a second service and move the listener instead."
+  description = "Port that the service listens on, which it gets as PORT. Keep it: a change closes the old port in the security groups at once, while running hosts still serve on it, so the site goes down."
 
   validation {
     condition     = 1 <= var.port && var.port <= 65535 && var.port != 7100
@@ -52,7 +52,7 @@ variable "port" {
 variable "instances" {
   type        = number
   default     = null
-  description = "Number of processes on each host, on consecutive ports; 1 by default. With `manifest`, the most that a release may ask for."
+  description = "Number of processes on each host, on consecutive ports; 1 by default. With `manifest`, the most that a release may ask for. Lowering it closes ports at once, while running hosts may still serve on them."
 
   validation {
     condition     = var.instances == null ? true : contains(range(1, 65), var.instances)
@@ -68,7 +68,7 @@ variable "instances" {
 variable "beside" {
   type        = number
   default     = null
-  description = "Second port. The hosts admit the load balancer to it; add an egress rule for it to the load balancer's security group, from the `ports` output. Each new release starts beside the old one, so hosts stay in service. Changing it closes the old port immediately: keep that open with your own rule until the hosts are replaced."
+  description = "Second port. The hosts admit the load balancer to it; add an egress rule for it to the load balancer's security group, from the `ports` output. Each new release starts beside the old one, so hosts stay in service. Keep it: changing or removing it closes the old port at once, and the site goes down if the running release is on that port."
 
   validation {
     condition     = var.beside == null ? true : 1 <= var.beside && var.beside <= 65535 && var.beside != 7100
@@ -79,7 +79,7 @@ variable "beside" {
 variable "health_path" {
   type        = string
   default     = "/healthz"
-  description = "Health check path for the agent and the load balancer. A healthy service returns 200."
+  description = "Health check path for the agent and the load balancer. A healthy service returns 200. The load balancer checks a new path at once, while running hosts keep the old one: first deploy a release that answers both."
 
   validation {
     condition     = startswith(var.health_path, "/")
@@ -90,7 +90,7 @@ variable "health_path" {
 variable "drain_seconds" {
   type        = number
   default     = 15
-  description = "Deregistration delay: your longest request plus 10 s for the load balancer's lag, and at least 15. Without `beside`, a rollout takes this long per host."
+  description = "Deregistration delay: your longest request plus 10 s for the load balancer's lag, and at least 15, or updates may fail requests and `deployinator push` warns. Without `beside`, a rollout takes this long per host."
 
   validation {
     condition     = 0 <= var.drain_seconds && var.drain_seconds <= 3600
@@ -101,7 +101,7 @@ variable "drain_seconds" {
 variable "load_balancer_security_group_ids" {
   type        = list(string)
   default     = null
-  description = "Security groups of the load balancer, which may reach the service's ports. Required, except for a worker."
+  description = "Security groups of the load balancer, which may reach the service's ports. Required, except for a worker. Add new ones at the end: removing or moving one changes the hosts' rules at once."
 
   validation {
     condition     = var.worker || var.load_balancer_security_group_ids != null
@@ -116,7 +116,7 @@ variable "listener" {
     certificate_arn   = optional(string)
   })
   default     = null
-  description = "Creates a dedicated listener: on port 443 with a certificate, otherwise on port 80."
+  description = "Creates a dedicated listener: on port 443 with a certificate, otherwise on port 80. A change acts at once, so open a new port in the load balancer's security group first. Adding a certificate closes port 80."
 
   validation {
     condition     = var.worker ? var.listener == null && var.rule == null : (var.listener == null) != (var.rule == null)
@@ -132,7 +132,7 @@ variable "rule" {
     paths        = optional(list(string), [])
   })
   default     = null
-  description = "Adds a rule to an existing listener, matching by host name, path or both."
+  description = "Adds a rule to an existing listener, matching by host name, path or both. A change reroutes requests at once."
 
   validation {
     condition     = var.rule == null || length(concat(try(var.rule.hosts, []), try(var.rule.paths, []))) > 0
@@ -143,7 +143,7 @@ variable "rule" {
 variable "channel" {
   type        = string
   default     = null
-  description = "URL at which CI names the release to deploy, such as s3://releases/web/stable. Without it, push releases to an agent."
+  description = "URL at which CI names the release to deploy, such as s3://releases/web/stable. Without it, push releases to an agent. Running hosts lose access to a former channel in S3 at once."
 
   validation {
     condition     = var.channel == null || can(regex("^(s3|https?)://[^/]+/.+$", var.channel))
@@ -182,7 +182,7 @@ variable "environment" {
 variable "secrets" {
   type        = map(string)
   default     = {}
-  description = "Environment variables read from AWS: ssm:/NAME, secretsmanager:NAME, or an ARN. The hosts' role gets read access to them."
+  description = "Environment variables read from AWS: ssm:/NAME, secretsmanager:NAME, or an ARN. The hosts' role gets read access to them. It loses access to a removed one at once, and a running host then cannot start the service after a reboot."
 
   validation {
     condition     = alltrue([for name in keys(var.secrets) : can(regex("^[A-Za-z_][A-Za-z0-9_]*$", name))])
@@ -198,7 +198,7 @@ variable "secrets" {
 variable "user" {
   type        = string
   default     = null
-  description = "Account that the service runs as; root by default. The `fleet` module creates it, except on NixOS, where the system must define it."
+  description = "Account that the service runs as; root by default. The `fleet` module creates it, except on NixOS, where the system must define it. Services that share a persistent folder need the same one."
 
   validation {
     condition     = var.user == null || can(regex("^[a-z_][a-z0-9_-]{0,31}$", var.user))

@@ -93,6 +93,11 @@ run "its_first_boot" {
   }
 
   assert {
+    condition     = aws_s3_bucket.releases.bucket_prefix == "builder-" && aws_iam_role.builder.name_prefix == "builder-"
+    error_message = "The new name replaces neither the bucket nor the role of the earlier runs."
+  }
+
+  assert {
     condition     = strcontains(output.userdata, "name = \"builder-1\";\n    extraLabels = [ \"jobs\" ];")
     error_message = "The runner has the bucket's name and the builder's label."
   }

@@ -89,6 +89,8 @@ resource "aws_s3_object" "channel" {
   }
 }
 
+# Keep `port`: your application gets it as PORT. A new `port` or `health_path` acts on the security groups or the load balancer
+# at once, while running hosts keep the old one. See "Change a serving fleet" in docs/guide/terraform.md.
 module "web" {
   source = "../../service"
 

@@ -1,7 +1,7 @@
 variable "region" {
   type        = string
   default     = "eu-west-1"
-  description = "AWS region."
+  description = "AWS region. A fleet cannot move, so destroy it before you change this."
 
   validation {
     condition     = can(regex("^[a-z]+(-[a-z]+)+-[0-9]+$", var.region))
@@ -12,7 +12,7 @@ variable "region" {
 variable "name" {
   type        = string
   default     = "hello"
-  description = "Name of the cluster and its resources."
+  description = "Name of the cluster and its resources. A later change destroys the hosts, the load balancer and the bucket."
 }
 
 variable "package" {

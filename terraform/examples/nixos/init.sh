@@ -25,6 +25,24 @@ check_requirements() {
     [[ ${AWS_REGION-} ]] || fail "set AWS_REGION to the fleet's region"
     [[ $(nix eval --expr 'builtins ? getFlake') == true ]] ||
         fail "add \"experimental-features = nix-command flakes\" to ~/.config/nix/nix.conf"
+    nix_can_use_s3 ||
+        fail "this Nix cannot sign in to S3, where the fleet's cache is. Debian's builds cannot: install one from https://nixos.org/download"
+}
+
+# Nix has no command that tells, so this reads its reaction to downloads that fail before they connect.
+nix_can_use_s3() {
+    local answer
+    answer=$(try_download 's3://probe?scheme=none&endpoint=probe')
+    # Newer versions always know s3://, but may send no credentials. Only they leave the scheme to curl, which refuses it.
+    if [[ $answer == *"parsing S3 URI"* ]]; then
+        answer=$(try_download 's3://probe/key?scheme=none&endpoint=probe')
+    fi
+    [[ $answer != *"not built with S3 support"* && $answer != *"built without AWS support"* ]]
+}
+
+try_download() {
+    AWS_ACCESS_KEY_ID=none AWS_SECRET_ACCESS_KEY=none AWS_EC2_METADATA_DISABLED=true \
+        nix store prefetch-file --debug --name probe --option download-attempts 1 "$1" 2>&1 || true
 }
 
 # Prints a file of the example, with its paths into Deployinator changed to the submodule.
@@ -38,7 +56,7 @@ relocate() {
 
 copy_example() {
     local file files pattern
-    mapfile -t files < <(git -C "$example" ls-files -- . ':!init.sh' ':!README.md')
+    mapfile -t files < <(git -C "$example" ls-files -- . ':!init.sh' ':!README.md' ':!try-on-aws*')
     for file in "${files[@]}"; do
         [[ ! -e $file || $(relocate "$example/$file") == "$(< "$file")" ]] ||
             fail "$file exists, and differs from the example's. Nothing was changed. Use an empty repository"

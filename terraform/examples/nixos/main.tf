@@ -65,6 +65,7 @@ resource "aws_lb" "this" {
 }
 
 # The services. system/configuration.nix has their accounts. The worker runs nothing until a release defines it.
+# Before you edit a serving fleet, read "Change a serving fleet" in Deployinator's docs/guide/terraform.md.
 
 module "web" {
   source = "../../service"
@@ -74,9 +75,14 @@ module "web" {
   metadata     = false
   first_policy = file("${path.module}/policies/web.toml")
 
-  # The hosts get these too, so a release needs no deployinator.toml.
-  port        = 8080
+  # With false, the hosts get `port` and `health_path` too, so a release needs no deployinator.toml.
+  # Set it to true only once the running release has that file.
+  manifest = false
+  # The load balancer checks a new path at once, so first deploy a release that answers both paths.
   health_path = "/up"
+
+  # Keep both ports: your application gets one of them as PORT. A change closes the old port at once, and takes the site down.
+  port = 8080
   # A new release starts on the idle port, so no host waits for a drain.
   beside = 8180
   # A release that fails there is tried alone, so that even the first bad update is rolled back.

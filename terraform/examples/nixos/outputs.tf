@@ -24,8 +24,10 @@ output "tls" {
 }
 
 output "userdata" {
-  description = "The hosts' first-boot script."
+  description = "The hosts' first-boot script. Print it with `terraform output -raw userdata`."
   value       = module.fleet.userdata
+  # It has no secrets, but its 300 lines would scroll the other outputs away.
+  sensitive = true
 }
 
 output "cache" {

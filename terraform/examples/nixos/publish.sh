@@ -45,12 +45,23 @@ empty_cache=$(mktemp -d)
 trap 'rm -rf "$empty_cache"' EXIT
 NIX_CACHE_HOME=$empty_cache XDG_CACHE_HOME=$empty_cache nix build "./$flake?submodules=1"
 
-# Nix cannot use every kind of login that `aws` can. Credentials expire, so this follows the build.
-credentials=$(aws configure export-credentials --format env)
-eval "$credentials"
+options=()
+[[ $flake == system ]] || options=(--no-channel)
 
-if [[ $flake == system ]]; then
-    bash -euo pipefail "$publisher" ./result
-else
-    bash -euo pipefail "$publisher" --no-channel ./result
-fi
+# Nix cannot use every kind of login that `aws` can, so it gets a copy of the credentials. That copy may last only minutes.
+# It stays in the subshell, or `aws` would export it again instead of a new one.
+publish() (
+    eval "$credentials"
+    bash -euo pipefail "$publisher" "${options[@]}" ./result
+)
+
+credentials=$(aws configure export-credentials --format env)
+for ((attempt = 1; ; attempt++)); do
+    publish && exit
+    code=$?
+    renewed=$(aws configure export-credentials --format env)
+    # Some logins give new credentials at every call, so the attempts are limited too.
+    [[ $renewed != "$credentials" && $attempt -lt 10 ]] || exit "$code"
+    echo "the credentials may have expired; resuming the copy with new ones" >&2
+    credentials=$renewed
+done

@@ -1,7 +1,7 @@
 variable "region" {
   type        = string
   default     = "eu-west-1"
-  description = "AWS region."
+  description = "AWS region. A fleet cannot move, so destroy it before you change this."
 
   validation {
     condition     = can(regex("^[a-z]+(-[a-z]+)+-[0-9]+$", var.region))
@@ -12,7 +12,7 @@ variable "region" {
 variable "name" {
   type        = string
   default     = "shop"
-  description = "Name of the cluster and its resources. If you change it, change the workflows too."
+  description = "Name of the cluster and its resources. Choose it before the first apply, and use it in the workflows too. A later change destroys the hosts and the load balancer."
 }
 
 variable "size" {

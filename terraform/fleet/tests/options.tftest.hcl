@@ -17,7 +17,10 @@ run "all_are_off_by_default" {
     launch_hook = null
   }
 
-  expect_failures = [check.launch_hook]
+  assert {
+    condition     = strcontains(one(terraform_data.launch_hook_warning).input, "prod has no launch hook")
+    error_message = "The plan warns of the missing hook."
+  }
 
   assert {
     condition     = length(aws_autoscaling_lifecycle_hook.launch) == 0 && length(aws_vpc_security_group_ingress_rule.operator_addresses) == 0
@@ -41,6 +44,11 @@ run "a_launch_hook" {
       hook.default_result == "ABANDON" && hook.heartbeat_timeout == 600
     ])
     error_message = "An instance that does not serve in time is abandoned."
+  }
+
+  assert {
+    condition     = length(terraform_data.launch_hook_warning) == 0
+    error_message = "There is nothing to warn of."
   }
 
   assert {

@@ -42,6 +42,11 @@ run "with_a_listener_of_its_own" {
   }
 
   assert {
+    condition     = output.listener_arn == aws_lb_listener.service[0].arn
+    error_message = "Another service can share the listener."
+  }
+
+  assert {
     condition     = aws_lb_target_group.service[0].port == 8080 && aws_lb_target_group.service[0].name_prefix == "web-"
     error_message = "The target group has the service's port and name."
   }
@@ -244,15 +249,4 @@ run "a_worker_with_a_listener" {
   }
 
   expect_failures = [var.listener, var.instances, var.channel_poll]
-}
-
-run "short_drain_warns" {
-  command = plan
-
-  variables {
-    listener      = { load_balancer_arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:loadbalancer/app/all/0123456789abcdef" }
-    drain_seconds = 14
-  }
-
-  expect_failures = [check.drain]
 }

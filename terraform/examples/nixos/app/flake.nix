@@ -12,7 +12,8 @@
 
       shop =
         pkgs: environment:
-        pkgs.beamPackages.mixRelease {
+        # Unlike beamPackages, this Erlang needs no desktop libraries.
+        pkgs.beamMinimalPackages.mixRelease {
           pname = "shop";
           inherit version;
           src = ./.;

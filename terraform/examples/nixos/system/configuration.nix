@@ -29,6 +29,9 @@ in
   # The security group filters, and Terraform keeps its ports in step with the services.
   networking.firewall.enable = false;
 
+  # Otherwise the system refers to nixpkgs' source, which each new host would have to fetch.
+  nixpkgs.flake = { setFlakeRegistry = false; setNixPath = false; };
+
   nixpkgs.hostPlatform = "x86_64-linux";
   system.stateVersion = "26.11";
 }
