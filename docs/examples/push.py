@@ -1,7 +1,7 @@
 """Pushes a release at any agent, and ends with the rollout's exit code.
 
 Usage: push.py FOLDER FLEET AGENT SERVICE SOURCE
-FOLDER holds the files that `deployinator ca person` makes.
+FOLDER contains the files that `deployinator ca person` makes.
 """
 
 import secrets
