@@ -5,8 +5,8 @@ mod random;
 use std::{collections::BTreeSet, fs, panic, rc::Rc, thread};
 
 use api::{Exit, Operation, fake::OperatorRequest};
-use model::fleet::{Fleet, Service};
-use serde_json::json;
+use model::fleet::{Fleet, Secrets, Service};
+use serde_json::{Value, json};
 
 use super::{machine::Machine, world::World};
 use crate::{
@@ -42,6 +42,11 @@ impl World {
     }
 
     async fn back_up(self: &Rc<Self>, releases: &[Deployed]) {
+        self.back_up_with(releases, |_| ()).await;
+    }
+
+    /// Saves a state that has `releases`, and that `edit` has changed.
+    async fn back_up_with(self: &Rc<Self>, releases: &[Deployed], edit: impl FnOnce(&mut Value)) {
         let mut state = json!(Fleet::default());
         for Deployed { service, application, port } in releases {
             let keys = port.map_or(json!({}), |port| json!({ "port": port.to_string() }));
@@ -57,6 +62,7 @@ impl World {
                 },
             }]);
         }
+        edit(&mut state);
         let folder = self.home.path().join("backup");
         fs::create_dir_all(&folder).unwrap();
         let header = json!({ "name": "prod", "voters": [] });
@@ -131,6 +137,28 @@ fn dry_run_names_a_service_that_is_newer_than_the_backup() {
 
         world.run_all(&[&format!("{RECOVER} --dry-run")]).await;
         world.assert_said(&["blog is newer than the backup", "down: [blog]"]);
+    });
+}
+
+#[test]
+fn dry_run_names_a_service_whose_secrets_are_not_in_the_backup() {
+    run(async || {
+        let world = World::new(4).await;
+        world.run_all(&["setup h1 h2 h3 --service web", "setup h1 --service blog"]).await;
+        let deployed = |service, application| Deployed { service, application, port: None };
+        let entry = json!({ "batch": "0".repeat(32), "by": "ann", "at": 0 });
+        let add_secret = |state: &mut Value| {
+            let secrets = &mut state["services"]["web"]["secrets"];
+            *secrets = json!(Secrets::default());
+            secrets["current"] = json!({ "incarnation": 1, "revision": 7 });
+            secrets["versions"] =
+                json!([{ "id": secrets["current"], "entries": { "TOKEN": entry } }]);
+        };
+        world.back_up_with(&[deployed("web", "a"), deployed("blog", "b")], add_secret).await;
+        world.lose_hosts();
+
+        world.run_all(&[&format!("{RECOVER} --dry-run")]).await;
+        world.assert_said(&["the backup lacks the secrets of web: TOKEN", "down: [web]"]);
     });
 }
 

@@ -104,6 +104,14 @@ impl Secrets {
         self.latest.is_some() || !self.staged.is_empty()
     }
 
+    /// The names of the secrets that a host must store: those in use, and the staged ones.
+    #[must_use]
+    pub fn names_in_use(&self) -> BTreeSet<&String> {
+        let in_versions = self.versions.iter().flat_map(|version| version.entries.keys());
+        let staged = self.staged.iter().filter(|(_, entry)| entry.is_some());
+        in_versions.chain(staged.map(|(name, _)| name)).collect()
+    }
+
     #[must_use]
     pub fn is_outdated(&self) -> bool {
         self.current < self.lost_version

@@ -108,6 +108,16 @@ pub(super) async fn prepare(
         }
     }
     plan.rebuild = Some(setup);
+    if args.folder.as_ref().is_some_and(|folder| !folder.has_secrets()) {
+        for (name, service) in &state.services {
+            let secrets = service.secrets.names_in_use();
+            if !secrets.is_empty() {
+                let secrets = model::secrets::list(secrets);
+                plan.notes.push(format!("the backup lacks the secrets of {name}: {secrets}"));
+                stay_down.insert(name.clone());
+            }
+        }
+    }
     // Only a folder has releases to start.
     stay_down.retain(|name| {
         let service = state.services.get(name).filter(|_| args.folder.is_some());
