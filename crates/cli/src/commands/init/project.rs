@@ -112,9 +112,7 @@ impl Project {
             project.notes.insert(0, note);
         }
         if is_python {
-            // Gunicorn and Uvicorn trust only a proxy on loopback. Django then takes HTTPS for HTTP,
-            // and refuses every form.
-            project.environment.push(("FORWARDED_ALLOW_IPS", "*".into()));
+            python::trust_balancer(root, &mut project);
         }
         if has_flake {
             project.add_flake();

@@ -7,7 +7,7 @@ use std::{fs::File, io::Read as _, path::Path};
 
 use regex_lite::Regex;
 
-use super::files::read_code;
+use super::{files::read_code, project::Project};
 
 /// Shell words after which a program's name follows.
 const PREFIXES: [&str; 8] = ["do", "else", "env", "exec", "if", "then", "until", "while"];
@@ -110,6 +110,24 @@ impl<'a> Commands<'a> {
         let separates = |letter: char| !letter.is_alphanumeric() && !"-_.".contains(letter);
         word.starts_with(char::is_alphabetic)
             && files.iter().flatten().any(|text| text.split(separates).any(|name| name == word))
+    }
+}
+
+/// Gunicorn and Uvicorn trust only a proxy on loopback. Django then takes HTTPS for HTTP, and refuses
+/// every form. Uvicorn also takes the visitor's address from a trusted proxy's `X-Forwarded-For`,
+/// which a visitor can forge behind some balancers, so the user must decide for Uvicorn.
+pub(super) fn trust_balancer(root: &Path, project: &mut Project) {
+    let files = ["requirements.txt", "pyproject.toml", "Pipfile", "Procfile", "Dockerfile"];
+    let mut texts = files.iter().filter_map(|file| Some(read_code(root, file)?.to_lowercase()));
+    if texts.any(|text| text.contains("uvicorn") || text.contains("fastapi")) {
+        project.notes.push(
+            "Uvicorn takes HTTPS for HTTP until it trusts your balancer. With HTTPS from `deployinator setup`, \
+             add `FORWARDED_ALLOW_IPS = \"*\"` under [environment]. Behind an ALB, give its subnets instead of *, \
+             or visitors can forge their address"
+                .into(),
+        );
+    } else {
+        project.environment.push(("FORWARDED_ALLOW_IPS", "*".into()));
     }
 }
 

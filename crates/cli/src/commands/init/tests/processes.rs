@@ -179,3 +179,17 @@ fn python_servers_trust_the_headers_of_the_balancer() {
         assert_output(&[MANAGE, other], &[r#"FORWARDED_ALLOW_IPS = "*""#]);
     }
 }
+
+#[test]
+fn uvicorn_is_not_told_to_trust_a_forged_address() {
+    for file in [
+        ("Procfile", "web: uvicorn shop.asgi:application"),
+        ("Procfile", "web: gunicorn -k uvicorn_worker.UvicornWorker shop.asgi"),
+        ("requirements.txt", "Django\nUvicorn[standard]"),
+        ("pyproject.toml", "[project]\ndependencies = ['fastapi[standard]']"),
+    ] {
+        let project = detect(&[MANAGE, file]);
+        assert!(project.environment.iter().all(|(name, _)| *name != "FORWARDED_ALLOW_IPS"));
+        assert!(project.notes.concat().contains("FORWARDED_ALLOW_IPS"), "{file:?}");
+    }
+}
