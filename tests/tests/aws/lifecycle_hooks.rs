@@ -167,6 +167,30 @@ async fn launch_hook_completes_without_a_release() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn launch_hook_waits_for_the_release_of_a_renamed_service() -> Result<()> {
+    let (cloud, mut fixture, _) = serving_fleet().await?;
+    let number = fixture.fleet.add()?;
+    let agent = &fixture.fleet.agents[number];
+    let (host, log) = (agent.host.clone(), agent.log.clone());
+    let renamed = fs::read_to_string(&agent.config)?.replace("service.web", "service.store");
+    fs::write(&agent.config, renamed)?;
+    cloud.launch(agent).await?;
+    add_to_scaling_group(&cloud, &host, &hooks(NEVER)).await?;
+    cloud.control.scale_out(&host).await?;
+    fixture.fleet.start(number)?;
+
+    poll_until("the agent says why it waits", async || {
+        fs::read_to_string(&log).ok()?.contains("web serves its target group").then_some(())
+    })
+    .await?;
+    assert_eq!(state(&cloud, &host).await, Some(LifecycleState::Pending));
+
+    let source = fixture.release(&Recipe::good("release-2"))?;
+    run_ok(&fixture, &[number], &format!("push {source} --service store --wait")).await?;
+    wait_for_lifecycle_state(&cloud, &host, LifecycleState::InService).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn launch_hook_completes_with_a_stopped_service() -> Result<()> {
     let (cloud, mut fixture, _) = serving_fleet().await?;
     run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;

@@ -10,13 +10,14 @@ use std::{
 use model::{
     HostId, Release, ReleaseId, ServiceName,
     distribution_tree::{self, TREES},
-    fleet::{Fleet, since},
+    fleet::{Fleet, HostService, since},
 };
 use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use super::{Key, parcel::Digest};
+use crate::adapters::target_groups_in;
 
 pub(super) const OFFER_INTERVAL: Duration = Duration::from_secs(2);
 const OFFER_LIFETIME: Duration = Duration::from_secs(7);
@@ -61,6 +62,10 @@ pub(crate) struct ServiceInfo {
     /// to an export.
     pub(crate) offered: BTreeMap<ReleaseId, Release>,
     pub(crate) last_completed: Option<ReleaseId>,
+    /// A deployed service that the caller lacks, and that serves the caller's target group on other
+    /// hosts. That is what a renamed service looks like.
+    #[serde(default)]
+    pub(crate) predecessor: Option<ServiceName>,
 }
 
 /// The sources from which one host downloads a release.
@@ -131,6 +136,24 @@ impl ServiceView<'_> {
         host_service.is_some_and(|host_service| host_service.staged.contains(release))
     }
 
+    /// See [`ServiceInfo::predecessor`].
+    fn predecessor(&self, caller: &HostId) -> Option<&ServiceName> {
+        let groups = |host_service: &HostService| -> Vec<String> {
+            let balancer = host_service.declaration.balancer.as_deref().unwrap_or_default();
+            target_groups_in(balancer).into_iter().map(|(arn, _)| arn).collect()
+        };
+        let own_services = &self.fleet.hosts.get(caller)?.services;
+        let own_groups = groups(own_services.get(self.name)?);
+        let found = self.fleet.services.iter().find(|(name, service)| {
+            let mut served = self.fleet.hosts_declaring(name).flat_map(|(_, it)| groups(it));
+            !own_services.contains_key(*name)
+                && service.last_completed().is_some()
+                && service.stopped().is_none()
+                && served.any(|group| own_groups.contains(&group))
+        });
+        found.map(|(name, _)| name)
+    }
+
     fn releases(&self) -> impl Iterator<Item = &Release> {
         self.fleet.services.get(self.name).into_iter().flat_map(|service| {
             service
@@ -163,7 +186,7 @@ impl Tracker {
         self.offers.retain(|_, offer| offer.renewed.elapsed() < OFFER_LIFETIME);
         let service = ServiceView { fleet, name: &query.service, is_silent };
         let answer = match &query.question {
-            Question::Describe => serde_json::to_vec(&self.describe(&service)),
+            Question::Describe => serde_json::to_vec(&self.describe(&service, caller)),
             Question::Locate { release } => {
                 serde_json::to_vec(&self.locate(&service, caller, release)?)
             }
@@ -232,7 +255,7 @@ impl Tracker {
         }
     }
 
-    fn describe(&self, service: &ServiceView<'_>) -> ServiceInfo {
+    fn describe(&self, service: &ServiceView<'_>, caller: &HostId) -> ServiceInfo {
         let offers = self.offers.iter().filter(|((name, _), _)| name == service.name);
         let offered = offers
             .filter_map(|((_, release), offer)| Some((release.clone(), offer.release.clone()?)));
@@ -243,6 +266,7 @@ impl Tracker {
             offered: offered.collect(),
             pushed: service.releases().map(|it| (it.id.clone(), as_upload(it))).collect(),
             last_completed: last_completed.map(|release| release.id.clone()),
+            predecessor: service.predecessor(caller).cloned(),
         }
     }
 

@@ -4,7 +4,10 @@
 //! It sends no heartbeats: the group abandons an instance that does not serve within the hook's
 //! timeout.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use model::{
     Backoff, ServiceName,
@@ -34,7 +37,7 @@ pub(crate) async fn run(
     assignments: watch::Receiver<Arc<Assignment>>,
 ) {
     let Some(cloud) = context.adapters.lifecycle(&context.settings) else { return };
-    let host = Host { context, distribution, assignments };
+    let host = Host { context, distribution, assignments, rename_warning: Once::new() };
     for failures in 0..MAX_FAILURES {
         let Err(fault) = host.complete_when_ready(&*cloud).await else { return };
         if failures == 0 {
@@ -48,6 +51,7 @@ struct Host {
     context: Arc<Context>,
     distribution: Arc<Distribution>,
     assignments: watch::Receiver<Arc<Assignment>>,
+    rename_warning: Once,
 }
 
 impl Host {
@@ -73,16 +77,29 @@ impl Host {
         let assignment = self.assignments.borrow().clone();
         for service in self.context.configuration.settings().services.keys() {
             let Some(service_assignment) = assignment.services.get(service) else { return false };
-            if !is_settled(service_assignment) && !self.lacks_release(service).await {
+            if !is_settled(service_assignment) && !self.is_unused(service).await {
                 return false;
             }
         }
         assignment.enrolled
     }
 
-    async fn lacks_release(&self, service: &ServiceName) -> bool {
-        let described = self.distribution.describe(service, LEADER_TIMEOUT).await;
-        described.is_ok_and(|service| service.last_completed.is_none())
+    /// Whether the service has no release, and its target group serves no visitors either.
+    async fn is_unused(&self, service: &ServiceName) -> bool {
+        let Ok(info) = self.distribution.describe(service, LEADER_TIMEOUT).await else {
+            return false;
+        };
+        if info.last_completed.is_some() {
+            return false;
+        }
+        let Some(predecessor) = info.predecessor else { return true };
+        self.rename_warning.call_once(|| {
+            warn!(
+                "the launch hook waits, because {service} has no release, and {predecessor} serves its target group \
+                 on other hosts: push a release to {service}, or give it the name {predecessor} again"
+            );
+        });
+        false
     }
 }
 
