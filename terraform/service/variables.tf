@@ -1,6 +1,6 @@
 variable "name" {
   type        = string
-  description = "Name of the service, as in `deployinator push --service NAME`. Do not change it later: new hosts would have a service without a release, and would replace the serving ones unchecked."
+  description = "Name of the service, as in `deployinator push --service NAME`. Do not change it later: new hosts would have a service without a release or secrets."
 
   validation {
     condition     = can(regex("^[a-z][a-z0-9-]{0,30}[a-z0-9]$", var.name))
@@ -176,6 +176,11 @@ variable "environment" {
   validation {
     condition     = alltrue([for name in keys(var.environment) : can(regex("^[A-Za-z_][A-Za-z0-9_]*$", name))])
     error_message = "The name of a variable has letters, digits and underscores, and begins with no digit."
+  }
+
+  validation {
+    condition     = !anytrue([for name in keys(var.environment) : can(regex("^(PORT$|NOTIFY_SOCKET$|DEPLOYINATOR_)", name))])
+    error_message = "The agent sets PORT, NOTIFY_SOCKET and DEPLOYINATOR_* itself, and would not start with one of them here. To choose the port, set `port`."
   }
 }
 

@@ -125,6 +125,16 @@ run "wrong_values" {
   expect_failures = [var.name, var.port, var.health_path, var.drain_seconds, var.channel, var.environment, var.secrets]
 }
 
+run "a_variable_that_the_agent_sets" {
+  command = plan
+
+  variables {
+    environment = { PORT = "3000" }
+  }
+
+  expect_failures = [var.environment]
+}
+
 run "without_the_metadata_service" {
   variables {
     listener = { load_balancer_arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:loadbalancer/app/all/0123456789abcdef" }
