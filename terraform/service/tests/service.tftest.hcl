@@ -130,6 +130,7 @@ run "a_variable_that_the_agent_sets" {
 
   variables {
     environment = { PORT = "3000" }
+    listener    = { load_balancer_arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:loadbalancer/app/all/0" }
   }
 
   expect_failures = [var.environment]
