@@ -186,3 +186,5 @@ pub const LASTING_HISTORY: u32 = 8;
 pub const ADDED_SECRETS: u32 = 8;
 /// A push takes over the `--downtime` of an open push whose migration has not run.
 pub const INHERITED_DOWNTIME: u32 = 8;
+/// A rollback from a named release replaces a rolling reboot, instead of joining it.
+pub const ROLLBACK_IN_REBOOT: u32 = 8;

@@ -18,7 +18,7 @@ use model::{
     fleet::{
         Downtime, Gating, Halt, HaltedPhase, MigrationState, Migrations, Operator, Outcome,
         Provenance, Quarantine, Revert, RevertInput, Rollout, RolloutKind, RolloutPhase, Service,
-        StoredService,
+        StoredService, since,
     },
     policy::MigratePer,
     system::Reboot,
@@ -284,6 +284,7 @@ fn input<'a>(
         running: running.filter_map(|release| release.id.parse().ok()).collect(),
         is_gated,
         is_held,
+        level: since::REVERTS - 1,
     }
 }
 

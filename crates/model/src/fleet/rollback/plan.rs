@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Release, ReleaseId, RolloutId, ServiceName,
-    fleet::{Obstacle, Refusal, Rejection, Rollout, RolloutKind, Service},
+    fleet::{Obstacle, Refusal, Rejection, Rollout, RolloutKind, Service, since},
 };
 
 /// A request to roll back.
@@ -41,6 +41,8 @@ pub struct RevertInput<'a> {
     /// A gate, an alarm or a freeze is blocking the active rollout, and that rollout has not
     /// changed any host.
     pub is_held: bool,
+    /// The fleet level.
+    pub level: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -349,7 +351,11 @@ impl<'a> RevertInput<'a> {
         {
             return Err(Rejection::ReleaseQueued { release, rollout: next.id }.into());
         }
-        match self.rollout().or(self.dropped().filter(|_| !is_completed)) {
+        // A reboot has no target, and leaves every host on its release.
+        let moving = self
+            .rollout()
+            .filter(|rollout| rollout.reboot.is_none() || self.level < since::ROLLBACK_IN_REBOOT);
+        match moving.or(self.dropped().filter(|_| !is_completed)) {
             Some(rollout) if !is_from(rollout.target.as_ref()) => match to {
                 // If the rollout fails, the service returns to the completed release.
                 _ if !still_runs && !is_completed => Ok(RevertAction::Nothing),

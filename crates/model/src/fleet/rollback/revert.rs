@@ -60,6 +60,7 @@ impl<'a> View<'a> {
                     self.companions(active).iter().any(|member| self.is_gated(member))
                 }),
                 is_held: service.active().is_some_and(|active| self.is_held_at_start(active)),
+                level: self.level,
             });
         }
         Ok(inputs)

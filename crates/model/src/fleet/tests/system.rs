@@ -192,6 +192,29 @@ fn level_waits_for_the_previous_system_or_an_operator() {
 }
 
 #[test]
+fn rollback_from_a_release_replaces_a_reboot() {
+    let mut fixture = staged(&["x"]);
+    let complete = |fixture: &mut Fixture| {
+        assert_eq!(plan_grants(fixture), [1]);
+        finish_trial(fixture, 1);
+        assert!(plan_grants(fixture).is_empty());
+    };
+    complete(&mut fixture);
+    fixture.apply(system_request(push("t")));
+    let mut state = fixture.fleet.hosts[&h(1)].system().unwrap().system_state().unwrap().clone();
+    state.verdicts.insert(id("t"), Verdict::Ready { system: "y".into() });
+    fixture.apply(report(1, SystemReport::State(state)));
+    complete(&mut fixture);
+
+    let reboot = fixture.apply(system_request(Request::Reboot(Reboot::Always)));
+    assert!(matches!(reboot, Reply::Accepted(_)), "{reboot:?}");
+    let revert = Revert { from: Some(id("t")), ..Revert::default() };
+    let reply = fixture.apply(system_request(Request::Revert(revert)));
+    let active = fixture.fleet.services[&ServiceName::system()].active().unwrap();
+    assert_eq!((reply, &active.target), (Reply::Accepted(active.id), &Some(release("s"))));
+}
+
+#[test]
 fn each_system_of_an_index_has_its_own_canary() {
     let mut fixture = staged(&["x", "x", "y", "y"]);
     fixture.submit(Request::SetPolicy { policy: policy(4) });
