@@ -74,14 +74,17 @@ pub fn requests(
         let mut push = |by: Operator, request| requests.push((service.clone(), by, request));
         let host = host.clone();
         if let Some(Notice { initiator, reason }) = notice {
-            // An assignment with `parked` but no `parked_by` comes from an older agent, which does
-            // not report exclusions either.
-            if assigned.excluded_by.is_none() && (!assigned.parked || assigned.parked_by.is_some())
-            {
+            // A fleet without a level may have agents of 0.1.0, which report neither `parked_by` nor
+            // exclusions. In any other, `parked` alone means a stopped service. That is drained
+            // too, because the fleet moves the vote only of a host whose services are all drained.
+            if assigned.parked && assigned.parked_by.is_none() && assignment.level == 0 {
+                continue;
+            }
+            if assigned.excluded_by.is_none() {
                 // An excluded host does not count toward capacity, so it need not wait for a slot.
                 push(initiator.operator(reason), Request::Exclude { host: host.clone() });
             }
-            if !assigned.parked {
+            if assigned.parked_by.is_none() {
                 push(initiator.operator(reason), Request::Drain { host });
             }
             continue;
@@ -223,6 +226,15 @@ mod tests {
         assignment.services.values_mut().for_each(|assigned| assigned.parked_by = None);
         assert_eq!(requested(Some(&terminated()), &assignment), []);
         assert_eq!(requested(None, &assignment), []);
+    }
+
+    #[test]
+    fn stopped_service_is_drained_too() {
+        let running = assignment(None, None);
+        let mut stopped = Assignment { level: 3, ..running.clone() };
+        stopped.services.values_mut().for_each(|assigned| assigned.parked = true);
+        let notice = terminated();
+        assert_eq!(requested(Some(&notice), &stopped), requested(Some(&notice), &running));
     }
 
     #[test]

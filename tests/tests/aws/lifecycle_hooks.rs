@@ -1,5 +1,5 @@
-//! The launch hook, and the termination hook of a host that has the last copy of a secret or
-//! upload.
+//! The launch hook, and the termination hook of a host that has a needed vote, or the last copy of a
+//! secret or upload.
 
 use std::{fs, time::Duration};
 
@@ -222,6 +222,24 @@ async fn host_without_a_secrets_grant_is_abandoned() -> Result<()> {
     run_ok(&fixture, &[0], "secrets grant --future-hosts").await?;
     let host = scale_out(&cloud, &mut fixture, NEVER).await?;
     wait_for_lifecycle_state(&cloud, &host, LifecycleState::InService).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_of_three_voters_hand_over_their_votes_with_a_stopped_service() -> Result<()> {
+    let (cloud, mut fixture, _) = serving_fleet().await?;
+    run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;
+    let leaving = [0, 1].map(|number| fixture.fleet.agents[number].host.clone());
+    for host in &leaving {
+        add_to_scaling_group(&cloud, host, &hooks(NEVER)).await?;
+    }
+    for host in &leaving {
+        cloud.control.scale_in(host).await?;
+    }
+    for (number, host) in leaving.iter().enumerate() {
+        wait_for_lifecycle_state(&cloud, host, LifecycleState::Terminated).await?;
+        fixture.fleet.stop(number).await?;
+    }
+    run_ok(&fixture, &[2], "start web --wait").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

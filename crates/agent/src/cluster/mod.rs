@@ -13,3 +13,4 @@ pub(crate) mod successor;
 #[cfg(test)]
 pub(crate) mod test_cluster;
 pub(crate) mod throttle;
+pub(crate) mod votes;

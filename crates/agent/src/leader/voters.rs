@@ -10,7 +10,7 @@ use std::{
 
 use model::{
     HostId,
-    fleet::{Evidence, Fleet, Host, Mutation},
+    fleet::{Evidence, Fleet, Mutation},
     forming::{Candidate, replace_leaving_voters},
 };
 use ports::{Inventory, ListedState, fault::Chain};
@@ -18,8 +18,12 @@ use raft::{ChangeError, NodeId, RaftStatus};
 use tracing::info;
 
 use crate::{
-    cluster::{leadership::Leadership, link::Link},
-    host_of, node_id,
+    cluster::{
+        leadership::Leadership,
+        link::Link,
+        votes::{departed, is_drained, voting_hosts},
+    },
+    node_id,
     tasks::Periodic,
 };
 
@@ -224,32 +228,6 @@ fn protect_majority(
     } else {
         chosen
     }
-}
-
-/// Whether all of the host's services are drained, which suggests that the machine is about to be
-/// removed.
-fn is_drained(host: &Host) -> bool {
-    let mut services = host.services.iter().filter(|(name, _)| !name.is_system()).peekable();
-    services.peek().is_some()
-        && services.all(|(_, it)| it.parked.is_some() && !it.is_transferring())
-}
-
-/// The hosts that hold a vote. Founders that have yet to enrol count too, or the cluster would get
-/// too many voters.
-fn voting_hosts<'a>(fleet: &Fleet, voters: impl Iterator<Item = &'a NodeId>) -> BTreeSet<HostId> {
-    voters
-        .filter(|voter| !departed(fleet, voter))
-        .filter_map(|voter| host_of(voter.as_str()))
-        .collect()
-}
-
-/// Whether this node's host has departed, or has come back as a new node.
-fn departed(fleet: &Fleet, node: &NodeId) -> bool {
-    host_of(node.as_str()).and_then(|host| fleet.hosts.get_key_value(&host)).is_some_and(
-        |(host, record)| {
-            record.departed.is_some() || node_id(host, &record.state).ok().as_ref() != Some(node)
-        },
-    )
 }
 
 /// Updates the Raft membership for members whose address has changed.

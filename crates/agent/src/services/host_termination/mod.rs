@@ -35,7 +35,10 @@ use self::{
     last_copies::{LastCopies, Notify},
 };
 use crate::{
-    cluster::link::Link, context::Context, distribution::Distribution, services::RunningServices,
+    cluster::{link::Link, votes::is_vote_needed},
+    context::Context,
+    distribution::Distribution,
+    services::RunningServices,
     tasks::Task,
 };
 
@@ -49,6 +52,8 @@ const POLLS_TO_CANCEL: u32 = 3;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the fleet to drain the host, before the host deregisters itself.
 const FLEET_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for the leader to move a vote that the cluster needs.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 const BALANCER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A service as seen by a drain: its status report, and the balancer target of each side.
@@ -161,7 +166,8 @@ impl NoticeWatcher {
                     self_deregistered |= remaining.contains(&Remaining::Deregister);
                     let is_drained =
                         remaining.iter().all(|remaining| *remaining == Remaining::Nothing)
-                            && *self.may_terminate.borrow();
+                            && *self.may_terminate.borrow()
+                            && (since.elapsed() >= HANDOVER_TIMEOUT || !is_vote_needed(&self.link));
                     hook_state = active.map_or(HookState::Idle, |notice| {
                         HookState::of(notice.initiator, is_drained)
                     });
