@@ -18,6 +18,7 @@ use std::{
 use config::Definition;
 use model::{ApplicationName, Release, ReleaseId, ServiceName, host::Ledger};
 
+pub(crate) use self::separate::quote;
 pub use self::separate::{notice as separate_folders_notice, warning as account_warning};
 use crate::{
     data::{self, Data},
@@ -240,7 +241,7 @@ fn ledger_of(state: &Path, service: &ServiceName) -> Ledger {
     ledger::load(&ledger::service_dir(state, service)).unwrap_or_default()
 }
 
-fn serving(state: &Path, service: &ServiceName) -> Option<Release> {
+pub(crate) fn serving(state: &Path, service: &ServiceName) -> Option<Release> {
     ledger_of(state, service).serving
 }
 

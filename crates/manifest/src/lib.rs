@@ -26,7 +26,7 @@ pub use self::{
     definition::{definition_of, is_executable},
     file::{read, schema_of},
     image::{CommandError, check_image, image_argv, is_temporary_volume},
-    mistakes::{likely_mistakes, without_services},
+    mistakes::{is_database_file, likely_mistakes, without_services},
     schedulers::{is_scheduler, schedulers},
     tables::parse,
 };

@@ -174,17 +174,22 @@ fn linked_assets(root: &Path, bytes: &[u8]) -> Vec<String> {
     folders.filter(|folder| folder.is_relative()).filter_map(warning).collect()
 }
 
-/// Finds SQLite files that are listed as persistent folders.
+/// Whether the path has one of the usual extensions of an SQLite database.
+#[must_use]
+pub fn is_database_file(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "db" || it == "sqlite" || it == "sqlite3")
+}
+
+/// Finds data files that are listed as persistent folders.
 fn database_files(bytes: &[u8]) -> Vec<String> {
     let manifest = crate::parse(bytes).unwrap_or_default();
     let Ok(Some(application)) = manifest.application() else { return Vec::new() };
-    let is_database = |path: &&PathBuf| {
-        path.extension().is_some_and(|it| it == "db" || it == "sqlite" || it == "sqlite3")
-    };
+    let is_database =
+        |path: &&PathBuf| is_database_file(path) || path.extension().is_some_and(|it| it == "json");
     let paths = application.services.iter().flat_map(|service| &service.persistent);
     let warning = |path: &PathBuf| {
         format!(
-            "persistent makes {path:?} a folder, which SQLite cannot open. Keep the database in a folder such as storage, and list that"
+            "persistent makes {path:?} a folder, which the program cannot open as a file. Keep the file in a folder such as storage, and list that"
         )
     };
     BTreeSet::from_iter(paths.filter(is_database)).into_iter().map(warning).collect()

@@ -141,7 +141,7 @@ fn misnamed_manifest_is_reported() {
 #[test]
 fn database_file_in_persistent_is_reported() {
     let root = tempfile::tempdir().unwrap();
-    for (path, warnings) in [("db.sqlite3", 1), ("storage", 0)] {
+    for (path, warnings) in [("db.sqlite3", 1), ("notes.json", 1), ("storage", 0)] {
         let text = format!("version = 1\n[service.web]\ncommand = ['a']\npersistent = ['{path}']");
         fs::write(root.path().join(FILE), text).unwrap();
         assert_eq!(likely_mistakes(root.path(), None, None).len(), warnings, "{path}");

@@ -5,6 +5,7 @@
 //! change nothing, and the host machine decides what to do with the result.
 
 mod capacity;
+pub mod databases;
 pub mod definition;
 mod disk;
 mod executable;

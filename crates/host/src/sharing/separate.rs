@@ -290,6 +290,6 @@ fn free_name(path: &Path) -> PathBuf {
 }
 
 /// A folder's name comes from a release, and ends up in a root shell.
-fn quote(path: &Path) -> String {
+pub(crate) fn quote(path: &Path) -> String {
     shlex::try_quote(&path.to_string_lossy()).map_or_else(|_| "''".to_owned(), Cow::into_owned)
 }

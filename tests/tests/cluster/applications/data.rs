@@ -89,6 +89,42 @@ async fn renamed_folder_prompts_and_hint_keeps_data() -> Result<()> {
     wait_for_output(&fixture, "status", "data/web/storage").await.map(drop)
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn database_in_a_writable_folder_prompts_and_hint_keeps_it() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    let push = push_command(&fixture, &["web"], "var")?;
+    let manifest = fixture.dir().join("web-var/deployinator.toml");
+    let persistent = fs::read_to_string(&manifest)?;
+    fs::write(&manifest, persistent.replace("persistent", "writable"))?;
+    run_ok(&fixture, &[0], &push).await?;
+    fs::write(manifest.with_file_name("news"), "")?;
+    let preview = push.replace("--wait", "--dry-run");
+
+    let folder = fixture.fleet.agents[0].state.join("current/web/var");
+    fs::create_dir(folder.join("cache"))?;
+    fs::write(folder.join("cache/pages.db"), "pages")?;
+    assert!(!run_ok(&fixture, &[0], &preview).await?.contains("has the database"));
+    fs::write(folder.join("todos.db"), "rows")?;
+    assert_eq!(run_and_decline(&fixture, &push, false).await?, Some(5));
+    expect_exit(&fixture, &[], 0, &preview, (0, "with var listed only under persistent")).await?;
+
+    fs::write(&manifest, persistent)?;
+    let warning =
+        expect_exit(&fixture, &[], 0, &preview, (0, "has the database var/todos.db")).await?;
+    let hint =
+        |start| warning.split('`').find_map(|it| it.strip_prefix(start)).context("missing hint");
+    run_ok(&fixture, &[0], &format!("stop {}", hint("deployinator stop ")?)).await?;
+    let script = format!("mkdir {}", hint("mkdir ")?);
+    assert!(Command::new("sh").args(["-c", &script]).status()?.success());
+    run_ok(&fixture, &[0], &format!("start {}", hint("deployinator start ")?)).await?;
+    assert_eq!(fs::read_to_string(folder.join("todos.db"))?, "rows");
+    fs::write(folder.join("todos.db"), "more rows")?;
+
+    assert_eq!(run_and_decline(&fixture, &push, false).await?, Some(0));
+    assert_eq!(fs::read_to_string(folder.join("todos.db"))?, "more rows");
+    Ok(())
+}
+
 #[test]
 fn init_asks_for_the_data_key_only_on_a_terminal() -> Result<()> {
     let fixture = TestFleet::headless(1, "")?;

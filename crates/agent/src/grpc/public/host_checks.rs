@@ -12,6 +12,7 @@ use std::{
 use api::{Push, refusal, v1};
 use futures_util::future::join_all;
 use host::checks::{
+    databases,
     definition::{self, PushOptions},
     exposed_ports, variables,
 };
@@ -134,7 +135,8 @@ impl Dispatcher {
             all.job_changes.extend(warnings.job_changes);
             all.staging_obstacles.extend(warnings.staging_obstacles);
             all.settings.extend(warnings.settings);
-            all.settings.extend(merge_warnings(&answers));
+            all.data.extend(merge_warnings(&answers, |answer| &answer.data_warnings));
+            all.settings.extend(merge_warnings(&answers, |answer| &answer.warnings));
             reported.extend(answers.into_values().flat_map(|answer| answer.exposed_ports));
         }
         all.settings.extend(self.sharing_warnings(push, release).await);
@@ -292,10 +294,13 @@ fn refuse_obstacles(service: &ServiceName, answers: &Answers) -> Result<(), Stat
 }
 
 /// Gives each warning once, however many hosts have it.
-fn merge_warnings(answers: &Answers) -> Vec<String> {
+fn merge_warnings(
+    answers: &Answers,
+    texts: fn(&v1::CheckDefinitionResponse) -> &Vec<String>,
+) -> Vec<String> {
     let mut hosts: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (host, answer) in answers {
-        for text in &answer.warnings {
+        for text in texts(answer) {
             hosts.entry(text).or_default().push(host);
         }
     }
@@ -372,6 +377,11 @@ pub(crate) async fn check_local(
             obstacle,
             staging_obstacle,
             warnings,
+            data_warnings: Vec::from_iter(databases::warning(
+                &settings.agent.state_dir,
+                &name,
+                &release,
+            )),
             first_policy: first_policy::absence_cause(&settings, &name),
             exposed_ports: exposed.into_iter().map(u32::from).collect(),
         }

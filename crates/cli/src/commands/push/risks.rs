@@ -16,7 +16,7 @@ use crate::{
     render,
 };
 
-/// Asks if the release drops a persistent folder, or uses it from two processes or hosts. Returns
+/// Asks if the release leaves data behind, or uses it from two processes or hosts. Returns
 /// the warnings that were shown. In a script, the push itself reports them.
 pub(super) async fn confirm_data(
     context: &Context,
@@ -30,8 +30,8 @@ pub(super) async fn confirm_data(
     // Only a folder shows its manifest without the fleet's help.
     let may_spread = current.iter().any(|it| it.hosts.len() > 1 && !it.is_system())
         && (!source.is_dir() || has_undeclared_data(source));
-    let has_data = has_persistent_folders(current);
-    if !may_spread && !has_data {
+    let has_data = sets_key(current, "persistent");
+    if !may_spread && !has_data && !sets_key(current, "writable") {
         return Ok(Vec::new());
     }
 
@@ -48,7 +48,8 @@ fn has_undeclared_data(folder: &Path) -> bool {
     definition.services.iter().any(|it| it.undeclared_data().is_some())
 }
 
-fn has_persistent_folders(services: &[ServiceStatus]) -> bool {
+/// Whether a release in use sets this key of the manifest.
+fn sets_key(services: &[ServiceStatus], key: &str) -> bool {
     let releases = services.iter().flat_map(|service| {
         service
             .hosts
@@ -58,7 +59,7 @@ fn has_persistent_folders(services: &[ServiceStatus]) -> bool {
             .chain(service.active.iter().flat_map(|it| &it.target))
     });
     let defined = releases.flat_map(|release| &release.definition).flat_map(|it| &it.services);
-    defined.flat_map(|service| &service.settings).any(|setting| setting.key == "persistent")
+    defined.flat_map(|service| &service.settings).any(|setting| setting.key == key)
 }
 
 /// Asks before a host's first `bin/apply`, which has no predecessor to undo it.

@@ -1,0 +1,71 @@
+//! Finds a database that a service keeps in a writable folder, which the next release does not get.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    fs,
+    path::{Path, PathBuf},
+};
+
+use config::Definition;
+use model::{Release, ServiceName};
+
+use crate::{
+    data::Data,
+    sharing::{quote, serving},
+    writable::mirror_of,
+};
+
+/// A push must not wait for the search of a large cache.
+const MAX_ENTRIES: usize = 2000;
+/// A database in a folder with one of these names is meant to be lost.
+const TEMPORARY_FOLDERS: [&str; 2] = ["cache", "tmp"];
+
+/// Warns if `release` would start without a database of the serving release. The warning is printed
+/// after the host's name.
+#[must_use]
+pub fn warning(state: &Path, service: &ServiceName, release: &Release) -> Option<String> {
+    let current = serving(state, service).filter(|it| it.id != release.id && !it.id.is_image())?;
+    let before = Definition::of(&current, service, &BTreeSet::new()).ok()?;
+    let after = Definition::of(release, service, &BTreeSet::new()).ok()?;
+    let mirror = mirror_of(state, service, &current.id);
+    let file = find_database(&mirror, &before.writable)?;
+
+    let listed = after.persistent.iter().find(|folder| file.starts_with(folder));
+    let folder = listed.map(PathBuf::as_path).or(file.parent())?;
+    let source = quote(&mirror.join(folder));
+    let target = Data::of(state, service).locate_for(&after, folder);
+    let (parent, target) = (quote(target.parent()?), quote(&target));
+    // The link lets the serving release use the moved folder, so that no write is lost in between.
+    Some(format!(
+        "has the database {} in a writable folder of {service}, so the new release starts without it. To keep it: \
+         `deployinator stop {service} --reason data --yes --wait`; as root on each such host, \
+         `mkdir -p {parent} && mv -T {source} {target} && ln -sT {target} {source}`; `deployinator start {service} --wait`; \
+         and push with {} listed only under persistent. If the new release has written there already, mv refuses",
+        file.display(),
+        folder.display(),
+    ))
+}
+
+/// The first SQLite file in these folders of the mirror. Links are skipped, because they lead to
+/// folders that outlive the release.
+fn find_database(mirror: &Path, folders: &[PathBuf]) -> Option<PathBuf> {
+    let mut pending = VecDeque::from(folders.to_vec());
+    let mut budget = MAX_ENTRIES;
+    while let Some(path) = pending.pop_front() {
+        let Ok(metadata) = mirror.join(&path).symlink_metadata() else { continue };
+        if path.iter().any(|part| TEMPORARY_FOLDERS.iter().any(|name| part == *name)) {
+            continue;
+        }
+        if metadata.is_file() && metadata.len() > 0 && manifest::is_database_file(&path) {
+            return Some(path);
+        }
+        if metadata.is_dir() {
+            let entries = fs::read_dir(mirror.join(&path)).into_iter().flatten().flatten();
+            for entry in entries.take(budget) {
+                budget -= 1;
+                pending.push_back(path.join(entry.file_name()));
+            }
+        }
+    }
+    None
+}
