@@ -215,6 +215,8 @@ impl Notice {
     pub const RENEWAL_DUE: &str = "needs a renewal now";
     /// The prefix of a notice about a front host with an expired certificate of a site.
     pub const SITE_EXPIRED: &str = "turns visitors away";
+    /// The prefix of a notice about a front host that has never had a certificate for a domain.
+    pub const NO_CERTIFICATE: &str = "has no certificate for";
 
     /// Whether this notice makes `status --check` fail.
     #[must_use]
@@ -231,6 +233,7 @@ impl Notice {
             Self::REFUSED,
             Self::RENEWAL_DUE,
             Self::SITE_EXPIRED,
+            Self::NO_CERTIFICATE,
         ];
         prefixes.iter().any(|prefix| self.text.starts_with(prefix))
     }

@@ -18,7 +18,7 @@ use model::HostId;
 use ports::fault::Chain;
 use serde::{Deserialize, Serialize};
 use tls::{Expiry, Stage};
-use tokio::{task::JoinHandle, time::Instant};
+use tokio::{net::TcpStream, task::JoinHandle, time::Instant};
 use tracing::warn;
 
 use super::recorded_sites;
@@ -28,9 +28,13 @@ const FILE: &str = "site-certificates.json";
 const CADDY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 443);
 /// The time between scans while no renewal is overdue.
 const INTERVAL: Duration = Duration::from_secs(10);
+/// The time that Caddy may take to get a domain's first certificate.
+const FIRST_ISSUE_TIME: Duration = Duration::from_secs(30);
 
 /// The last certificate of each domain.
 type Seen = BTreeMap<String, Certificate>;
+/// The domains that have never had a certificate here, each with its service.
+type Missing = BTreeMap<String, String>;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Certificate {
@@ -44,7 +48,8 @@ pub(super) struct SiteCertificates {
     host: HostId,
     seen: Seen,
     overdue: Vec<SiteCertificate>,
-    scanning: Option<JoinHandle<Seen>>,
+    missing_since: BTreeMap<String, Instant>,
+    scanning: Option<JoinHandle<(Seen, Missing)>>,
     started_at: Option<Instant>,
 }
 
@@ -57,12 +62,13 @@ impl SiteCertificates {
             host: host.clone(),
             seen,
             overdue: Vec::new(),
+            missing_since: BTreeMap::new(),
             scanning: None,
             started_at: None,
         }
     }
 
-    /// The certificates whose renewal was overdue at the last scan.
+    /// The certificates whose renewal or first issue was overdue at the last scan.
     pub(super) fn overdue(&self) -> &[SiteCertificate] {
         &self.overdue
     }
@@ -73,9 +79,10 @@ impl SiteCertificates {
         if let Some(scanning) = &mut self.scanning {
             let Some(result) = scanning.now_or_never() else { return };
             self.scanning = None;
-            if let Ok(seen) = result {
+            if let Ok((seen, missing)) = result {
                 self.overdue = overdue(&seen, SystemTime::now());
                 self.seen = seen;
+                self.add_missing(missing);
             }
         }
         if self.overdue.is_empty() && self.started_at.is_some_and(|at| at.elapsed() < INTERVAL) {
@@ -86,9 +93,19 @@ impl SiteCertificates {
         let scan = scan(self.state_dir.clone(), self.host.clone(), self.seen.clone());
         self.scanning = Some(tokio::spawn(scan));
     }
+
+    fn add_missing(&mut self, missing: Missing) {
+        self.missing_since.retain(|domain, _| missing.contains_key(domain));
+        for (domain, service) in missing {
+            let since = self.missing_since.entry(domain.clone()).or_insert_with(Instant::now);
+            if since.elapsed() >= FIRST_ISSUE_TIME {
+                self.overdue.push(SiteCertificate { service, domain, ..Default::default() });
+            }
+        }
+    }
 }
 
-async fn scan(state_dir: PathBuf, host: HostId, before: Seen) -> Seen {
+async fn scan(state_dir: PathBuf, host: HostId, before: Seen) -> (Seen, Missing) {
     let domains = recorded_sites::fronted_domains(&state_dir, &host).unwrap_or_else(|| {
         before.iter().map(|(domain, last)| (domain.clone(), last.service.clone())).collect()
     });
@@ -96,18 +113,25 @@ async fn scan(state_dir: PathBuf, host: HostId, before: Seen) -> Seen {
     let presented = presented.await;
 
     let mut seen = Seen::new();
+    let mut missing = Missing::new();
     for ((domain, service), expiry) in domains.into_iter().zip(presented) {
         let last = before.get(&domain).map(|last| (last.expires_ms, last.lifetime_ms));
         if let Some((expires_ms, lifetime_ms)) = expiry.map(Expiry::to_millis).or(last) {
             seen.insert(domain, Certificate { service, expires_ms, lifetime_ms });
+        } else if !domain.starts_with('*') {
+            missing.insert(domain, service);
         }
+    }
+    // Caddy may be stopped, which has its own notice, or listen on another address.
+    if !missing.is_empty() && TcpStream::connect(CADDY).await.is_err() {
+        missing.clear();
     }
     if seen != before
         && let Err(error) = state_file::write(&state_dir.join(FILE), &seen)
     {
         warn!(error = %Chain(&error), "cannot save the expiry dates of the sites' certificates");
     }
-    seen
+    (seen, missing)
 }
 
 fn overdue(seen: &Seen, now: SystemTime) -> Vec<SiteCertificate> {

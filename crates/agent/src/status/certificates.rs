@@ -1,9 +1,9 @@
-//! The certificates of sites that have not been renewed in time.
+//! The certificates of sites that have not been issued or renewed in time.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
 use api::{format::join_truncated, v1::Notice};
-use model::{HostId, ServiceName};
+use model::{HostId, ServiceName, fleet::Fleet};
 use tls::{Expiry, Stage};
 
 use crate::cluster::leadership::HostProfiles;
@@ -62,4 +62,35 @@ pub(super) fn notices(
         notices.entry(format!("{cause} on {date}: {HINT}")).or_default().push(host.to_string());
     }
     notices.into_iter().map(|(text, hosts)| Notice { hosts, text }).collect()
+}
+
+/// Names the domains of deployed sites that have never had a certificate on a front host.
+pub(super) fn missing_notices(
+    fleet: &Fleet,
+    profiles: &HostProfiles,
+    only: Option<&ServiceName>,
+) -> Vec<Notice> {
+    let is_deployed = |name: &str| {
+        let service = name.parse::<ServiceName>().ok().and_then(|name| fleet.services.get(&name));
+        service.is_some_and(|it| it.last_completed().is_some() && it.stopped().is_none())
+    };
+    let mut notices = Vec::new();
+    for (host, profile) in &profiles.0 {
+        let missing = profile.site_certificates.iter().filter(|site| {
+            site.expires_ms == 0
+                && only.is_none_or(|only| only.as_str() == site.service)
+                && is_deployed(&site.service)
+        });
+        let domains: Vec<&str> = missing.map(|site| site.domain.as_str()).collect();
+        if !domains.is_empty() {
+            let text = format!(
+                "{} {}, so visitors cannot connect: point the domain at this host, and run `deployinator setup`. \
+                 On the host, `journalctl -u caddy` shows the cause",
+                Notice::NO_CERTIFICATE,
+                join_truncated(&domains, MAX_LISTED_DOMAINS)
+            );
+            notices.push(Notice { hosts: vec![host.to_string()], text });
+        }
+    }
+    notices
 }

@@ -112,6 +112,7 @@ pub(crate) fn status_of(
             .chain(dead_sites)
             .chain(refusals)
             .chain(super::certificates::notices(&profiles, only, std::time::SystemTime::now()))
+            .chain(super::certificates::missing_notices(fleet, &profiles, only))
             .chain(wrong_releases)
             .chain(view.iter().flat_map(|view| super::members::notices(fleet, view)))
             .chain(api::secret_notices(fleet))

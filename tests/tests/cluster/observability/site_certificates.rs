@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
+use demo::releases::Recipe;
 use serde_json::json;
 use tests::{TestFleet, expect_exit, poll_until, with_own_network};
 use tokio::{net::TcpListener, sync::watch};
@@ -82,7 +83,7 @@ impl Proxy {
 
 fn record_fronts(fixture: &TestFleet, fronts: &[&str]) -> Result<()> {
     let site = json!({ "options": { "domains": [DOMAIN] }, "fronts": fronts });
-    let file = json!({ "record": { "serial": 1, "services": { "shop": { "site": site } } } });
+    let file = json!({ "record": { "serial": 1, "services": { "web": { "site": site } } } });
     for agent in &fixture.fleet.agents {
         fs::write(agent.state.join("record.json"), file.to_string())?;
     }
@@ -95,6 +96,25 @@ async fn wait_for_check(fixture: &TestFleet, expected: (i32, &str)) -> Result<St
         Ok(output) => Ok(output),
         Err(_) => check().await,
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn deployed_site_without_a_first_certificate_fails_the_check() -> Result<()> {
+    with_own_network("192.0.2.1", async || {
+        let proxy = Proxy::start().await?;
+        let mut fixture = TestFleet::headless(1, "")?;
+        fixture.fleet.start_all()?;
+        fixture.fleet.wait_until_formed().await?;
+        record_fronts(&fixture, &["h1"])?;
+        fixture.serve(&Recipe::good("release-1")).await?;
+
+        proxy.wait_until_reported().await?;
+        wait_for_check(&fixture, (1, "h1: has no certificate for shop.test")).await?;
+        proxy.present(0)?;
+        wait_for_check(&fixture, (0, "")).await.map(drop)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
