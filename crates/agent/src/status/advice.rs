@@ -12,7 +12,7 @@ use model::{
     planner::{Hold, HoldReason},
 };
 
-use super::image_advice;
+use super::output_advice;
 
 /// The advice for a missed deadline doubles it, and proposes at least this.
 const MIN_LONGER_DEADLINE_MINUTES: u64 = 5;
@@ -215,7 +215,7 @@ fn retry_advice(fleet: &Fleet, rollout: &Rollout, outcome: &Outcome, why: &str) 
 
     let mut reasons = rollout.failures.iter().map(|(_, failure)| StoredReason(&failure.reason));
     let listens_elsewhere = reasons.any(StoredReason::listens_elsewhere);
-    let remedy = image_advice::remedy(rollout).or_else(|| {
+    let remedy = output_advice::remedy(rollout).or_else(|| {
         listens_elsewhere.then(|| {
             "make the program listen on PORT, the environment variable, at the address 0.0.0.0"
                 .into()

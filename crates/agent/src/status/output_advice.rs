@@ -1,15 +1,26 @@
-//! Suggests fixes for a container image that failed here for a reason that would not apply under
-//! Docker.
+//! Suggests fixes for a release whose output shows an error that it would not have under Docker, or
+//! on its developer's machine.
 
 use std::collections::BTreeSet;
 
 use config::{Definition, FIRST_UNPRIVILEGED_PORT};
 use model::fleet::{Rollout, stored_reason::StoredReason};
 
-/// Says what to change, if the rollout's image has failed for a known cause.
+const READ_ONLY_REMEDY: &str = "a release is read-only: if the program writes to a folder in it, list that folder in \
+    deployinator.toml, under persistent for data, or under writable for temporary files";
+
+/// Says what to change, if the rollout's release has failed for a known cause.
 pub(super) fn remedy(rollout: &Rollout) -> Option<String> {
     let service = &rollout.service;
-    let release = rollout.target.as_ref().filter(|release| release.id.is_image())?;
+    let release = rollout.target.as_ref().filter(|_| !service.is_system())?;
+    if !release.id.is_image() {
+        // A program that listens has survived the error.
+        let is_denied = rollout.failures.iter().any(|(_, failure)| {
+            is_file_denied(&failure.tail.to_lowercase())
+                && !StoredReason(&failure.reason).listens_elsewhere()
+        });
+        return is_denied.then(|| READ_ONLY_REMEDY.to_owned());
+    }
     let is_container =
         Definition::of(release, service, &BTreeSet::new()).is_ok_and(|it| it.container);
     rollout.failures.iter().find_map(|(_, failure)| {
@@ -60,6 +71,13 @@ fn port_remedy(reason: &str, output: &str) -> Option<String> {
 fn is_port_in_use(line: &str) -> bool {
     (line.contains("address already in use") || line.contains("address in use"))
         && !names_unix_socket(line)
+}
+
+/// Matches the messages of Node.js, Ruby, Python and SQLite. A plain "permission denied" may be a
+/// database server's.
+fn is_file_denied(output: &str) -> bool {
+    let errors = ["eacces", "[errno 13]", "read-only file system", "unable to open database file"];
+    errors.iter().any(|error| output.contains(error)) && !is_bind_denied(output)
 }
 
 fn is_bind_denied(output: &str) -> bool {
@@ -114,6 +132,19 @@ mod tests {
             "listen on 8080\nopen /app/bindings.js: permission denied",
         ] {
             assert_eq!(port_remedy("exited", output), None, "{output}");
+        }
+    }
+
+    #[test]
+    fn denied_file_is_told_from_other_denials() {
+        for (output, expected) in [
+            ("Error: EACCES: permission denied, mkdir 'var/db'", true),
+            ("PermissionError: [Errno 13] Permission denied: 'staticfiles'", true),
+            ("sqlite3.OperationalError: unable to open database file", true),
+            ("Error: listen EACCES: permission denied 0.0.0.0:80", false),
+            ("ERROR: permission denied for table orders", false),
+        ] {
+            assert_eq!(is_file_denied(&output.to_lowercase()), expected, "{output}");
         }
     }
 
