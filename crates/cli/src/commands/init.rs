@@ -26,7 +26,7 @@ use std::{
     time::Duration,
 };
 
-use api::Exit;
+use api::{Exit, v1::StatusResponse};
 
 use self::project::Project;
 use super::{Context, connection, shared::confirm};
@@ -63,8 +63,8 @@ pub(super) async fn run(context: &mut Context, args: &Init) -> Result<u8, Failur
         project.data = data::ask(&project);
     }
 
-    project.fleet_level =
-        tokio::time::timeout(FLEET_TIMEOUT, fleet_level(context)).await.ok().flatten();
+    let fleet = tokio::time::timeout(FLEET_TIMEOUT, fleet_status(context)).await.ok().flatten();
+    project.fleet_level = fleet.as_ref().map(|fleet| fleet.fleet_level);
 
     let text = template::render(&project, &name);
     let written =
@@ -84,6 +84,7 @@ pub(super) async fn run(context: &mut Context, args: &Init) -> Result<u8, Failur
         names.join(", ")
     ));
     done.details.push(format!("the application is named {name}"));
+    done.details.extend(fleet.and_then(|fleet| taken_name_note(&fleet, &names, &name)));
     done.details.extend(project.all_notes());
     done.details.extend(ignore_file::write(&root, &project)?);
     if project.fleet_level.is_none() {
@@ -94,7 +95,19 @@ pub(super) async fn run(context: &mut Context, args: &Init) -> Result<u8, Failur
     Ok(Exit::Done.code())
 }
 
-async fn fleet_level(context: &Context) -> Option<u32> {
+/// Names a service that another application of the fleet already has.
+fn taken_name_note(fleet: &StatusResponse, services: &[String], own: &str) -> Option<String> {
+    fleet.services.iter().filter(|it| services.contains(&it.service)).find_map(|service| {
+        let other = service.application_name().filter(|other| *other != own)?;
+        Some(format!(
+            "the fleet's service {} belongs to {other}. For a second application, delete the file, \
+             and run `deployinator init --service NAME`, with a free name, and a free port in --port",
+            service.service
+        ))
+    })
+}
+
+async fn fleet_status(context: &Context) -> Option<StatusResponse> {
     let client = connection::client(&context.options).await.ok()?;
-    Some(client.brief().without_retries().status(None).await.ok()?.fleet_level)
+    client.brief().without_retries().status(None).await.ok()
 }

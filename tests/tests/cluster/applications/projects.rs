@@ -96,6 +96,10 @@ async fn other_application_is_refused_until_renamed() -> Result<()> {
         .assert_exit("restart one", 5, &refusal[..1])
         .await?;
     wiki.assert_exit("push ../shop one --dry-run", 0, &[]).await?;
+    fs::create_dir(fixture.dir().join("blog"))?;
+    Project { fixture: &fixture, folder: "blog" }
+        .assert_exit("init --service one", 0, &["service one belongs to shop"])
+        .await?;
 
     wiki.assert_exit("push . --rename-from shop --wait", 0, &[]).await?;
     shop.assert_exit("restart", 5, &["belongs to the application wiki"]).await?;

@@ -167,6 +167,9 @@ fn python(root: &Path) -> Project {
     Project {
         kind: "Python".into(),
         framework: Some(Framework::Python),
+        may_use_sqlite: ["app.py", "config.py", "main.py", "settings.py"]
+            .iter()
+            .any(|file| mentions(root, file, "sqlite")),
         environment,
         ..Project::default()
     }
@@ -319,6 +322,7 @@ fn node(root: &Path, is_image: bool) -> Option<Project> {
             ("PATH", format!("node_modules/.bin:{SYSTEM_PATH}")),
         ],
         services: command.map(|command| Service::new(WEB, command)).into_iter().collect(),
+        may_use_sqlite: mentions(root, "package.json", "sqlite"),
         ..Project::default()
     };
     if project.migrate.is_none() && root.join("prisma/migrations").exists() {

@@ -1,8 +1,8 @@
-//! Reads the volumes of a Compose file.
+//! Reads the volumes and variables of a Compose file.
 
-use super::{Document, Previous, kamal::writable_path};
+use super::{Document, Previous, VARIABLES, kamal::writable_path};
 
-/// Finds the volumes of the services that are built from the project. They are only named, because
+/// Finds those of the services that are built from the project. They are only named, because
 /// most Compose files are for development, and also mount code and caches.
 pub(super) fn read(previous: &mut Previous, document: &mut Document) {
     for service in document.entries("/services") {
@@ -14,6 +14,7 @@ pub(super) fn read(previous: &mut Previous, document: &mut Document) {
             let path = long_form.or_else(|| writable_path(document.text(&volume)?));
             previous.possible_volumes.extend(path.map(|path| (path.to_owned(), document.file)));
         }
+        document.advise(&format!("{service}/environment"), VARIABLES);
     }
     document.take("");
 }

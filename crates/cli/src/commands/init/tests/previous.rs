@@ -89,6 +89,15 @@ fn volumes_of_compose_are_only_named() {
 }
 
 #[test]
+fn variables_of_compose_are_named_without_values() {
+    for variables in ["[DB_FILE=hunter2]", "{ DB_FILE: hunter2 }"] {
+        let compose = format!("services:\n  web: {{ build: ., environment: {variables} }}");
+        let text = output(&[IMAGE, ("compose.yaml", &compose)]);
+        assert!(text.contains("services.web.environment") && !text.contains("hunter2"), "{text}");
+    }
+}
+
+#[test]
 fn volume_is_compared_with_the_frameworks_folder() {
     let image = ("Dockerfile", "FROM a\nWORKDIR /rails");
     for (volume, folders) in

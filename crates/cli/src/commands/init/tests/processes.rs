@@ -193,3 +193,12 @@ fn uvicorn_is_not_told_to_trust_a_forged_address() {
         assert!(project.notes.concat().contains("FORWARDED_ALLOW_IPS"), "{file:?}");
     }
 }
+
+#[test]
+fn project_with_sqlite_learns_where_to_keep_it() {
+    let package = r#"{"main": "app.js", "dependencies": {"better-sqlite3": "12"}}"#;
+    let flask = [("requirements.txt", "flask"), ("config.py", "URI = 'sqlite:///app.db'")];
+    for files in [&[("package.json", package)][..], &flask] {
+        assert_output(files, &[r#"`persistent = ["storage"]`"#]);
+    }
+}
