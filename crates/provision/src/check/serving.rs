@@ -29,6 +29,23 @@ impl Outages {
         self.0.is_empty()
     }
 
+    /// Adds the deployed services whose data no host has. Sites that depend on one may pass their
+    /// probes, and still fail every page.
+    pub(crate) fn add_lost_data(&mut self, services: &[ServiceStatus]) {
+        for service in services {
+            let name = &service.service;
+            let is_lost = service.has_folders()
+                && service.completed.is_some()
+                && service.stopped.is_none()
+                && service.capacity().condition == Condition::Down
+                && !has_data_host(service);
+            if is_lost && self.0.iter().all(|outage| outage.service != *name) {
+                let cause = format!("no host has the data of {name}");
+                self.0.push(Outage { service: name.clone(), cause, needs_person: true });
+            }
+        }
+    }
+
     /// Fails if there is any. The failure's text begins with `headline`, and keeps the summary's
     /// other `lines`, because they may say what is left to do.
     pub fn check(self, headline: &str, lines: &[String]) -> Result<(), Failure> {
@@ -95,6 +112,11 @@ fn outage(
         None => return None,
     };
     Some(Outage { service: name.to_string(), cause, needs_person })
+}
+
+/// Whether a host that may have the service's folders is still in the fleet.
+fn has_data_host(service: &ServiceStatus) -> bool {
+    service.hosts.iter().any(|host| !host.stands_by)
 }
 
 fn has_balancer(record: &FleetRecord, name: &ServiceName) -> bool {

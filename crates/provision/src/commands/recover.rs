@@ -173,8 +173,12 @@ pub async fn await_sites(
     let mut logins = session.local.record.logins();
     logins.extend(plan.hosts().map(|surveyed| (surveyed.name.clone(), surveyed.host.ssh.clone())));
     let is_restore = args.folder.is_some();
-    let outages =
+    let mut outages =
         serving::wait(session, record.unwrap_or(&plan.record), &logins, is_restore).await?;
+    // A rebuild without a folder is expected to end without data, and prints the next steps.
+    if !args.lost.is_empty() && plan.rebuild.is_none() {
+        outages.add_lost_data(&session.client.status(None).await?.services);
+    }
     // Until the sites serve, the user must be able to repeat the command.
     if is_restore && outages.is_empty() {
         session.local.record.restore = None;

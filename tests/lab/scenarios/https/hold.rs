@@ -46,6 +46,20 @@ time.sleep(5)
 http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 "#;
 const LARGE_BYTES: usize = 5_000_000;
+/// A service with data, and without a site.
+const DATABASE: &str = r#"
+mkdir db
+cat > db/deployinator.toml <<'END'
+version = 1
+[service.db]
+command = ["sleep", "9999"]
+persistent = ["data"]
+data = "exclusive"
+END
+deployinator setup h1 --service db
+deployinator policy set soak=100ms --service db --yes
+deployinator push ./db --wait
+"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn debians_caddy_holds_requests() -> Result<()> {
@@ -85,9 +99,11 @@ async fn current_caddy_holds_requests() -> Result<()> {
         user.setup("h2 --only --service idle", 0).await?;
         assert_requests_are_held(user, &internet).await?;
 
+        user.run_script(DATABASE, 0).await?;
         user.hosts[0].power_off();
         let output = user.cli_over_ssh("recover --lost h1 --yes", 1).await?;
-        assert_contains(&output, &["visitors are refused", "data restore web"])
+        let parts = ["visitors are refused", "data restore web", "no host has the data of db"];
+        assert_contains(&output, &parts)
     })
     .await
 }
