@@ -163,6 +163,20 @@ fn dry_run_names_a_service_whose_secrets_are_not_in_the_backup() {
 }
 
 #[test]
+fn dry_run_names_a_service_that_was_removed_after_the_backup() {
+    run(async || {
+        let world = World::new(4).await;
+        world.run_all(&["setup h1 h2 h3 --service web", "setup h1 --service blog"]).await;
+        world.back_up(&[Deployed { service: "blog", application: "b", port: None }]).await;
+        world.run_all(&["remove blog h1"]).await;
+        world.lose_hosts();
+
+        world.run_all(&[&format!("{RECOVER} --dry-run")]).await;
+        world.assert_said(&["blog was removed, so its data is not restored", "down: []"]);
+    });
+}
+
+#[test]
 fn missing_certificate_files_stop_no_recovery() {
     const TLS: &str = "tls /etc/ssl/shop.crt /etc/ssl/shop.key";
     run(async || {

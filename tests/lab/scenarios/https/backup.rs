@@ -167,6 +167,8 @@ async fn admin_with_the_ca_comes_back_without_saved_secrets() -> Result<()> {
         let _internet = Internet::start(user, 0).await?;
         user.setup("h1 --service web --port 8080", 0).await?;
         user.run_script(NOTES, 0).await?;
+        let stage = "echo made-up-value | deployinator secrets set LATER --stage --service web";
+        user.run_script(stage, 0).await?;
         let saved = user.cli("cluster backup --folder nightly --live", 0).await?;
         assert_contains(&saved, &["it holds passwords", "it lacks the secrets of web"])?;
         assert!(saved.lines().count() <= 5, "{saved}");
@@ -185,14 +187,16 @@ async fn admin_with_the_ca_comes_back_without_saved_secrets() -> Result<()> {
 
         user.hosts[0].power_off();
         let plan = user.cli_over_ssh(&format!("{recover} --dry-run"), 1).await?;
-        assert_contains(&plan, &["late is newer than the backup"])?;
+        assert_contains(&plan, &["late is newer than the backup", "secrets of web: TOKEN"])?;
         assert_contains(
             &user.cli_over_ssh(recover, 1).await?,
             &["lacks the secrets of web: TOKEN", "late is newer than the backup"],
         )?;
         user.cli_over_ssh("remove late --yes", 0).await?;
         user.cli("secrets import values --service web --wait", 0).await?;
-        assert_contains(&user.cli_over_ssh(recover, 0).await?, &["web runs"])?;
+        let recovered = user.cli_over_ssh(recover, 0).await?;
+        assert_contains(&recovered, &["web runs", "lacks the staged secrets of web: LATER"])?;
+        user.run_script(stage, 0).await?;
         user.cli("run web -- test -e storage/note", 0).await?;
 
         // Without any backup, the log has no trace of the loss.

@@ -6,7 +6,7 @@ use std::{fs::File, slice, time::Duration};
 
 use api::{
     Exit, Operation,
-    v1::{self, HostRequest, ServiceStatus, StatusResponse},
+    v1::{self, HostRequest, ServiceSecrets, ServiceStatus, StatusResponse},
 };
 use model::{
     HostId, ServiceName,
@@ -50,6 +50,28 @@ struct Recovery<'a> {
     host: HostId,
     by: Operator,
     timeout: Duration,
+}
+
+/// Fails if the service cannot start without the secrets that its host lacks. Staged ones block
+/// only the next push and the next backup.
+fn check_missing_secrets(name: &ServiceName, secrets: &ServiceSecrets) -> Result<(), Failure> {
+    let values = secrets.secrets.iter().filter(|it| !it.removed);
+    let (staged, in_use): (Vec<_>, Vec<_>) = values.partition(|it| it.state == "staged");
+    if !staged.is_empty() {
+        warn(&format!(
+            "the backup lacks the staged secrets of {name}: {}. Before the next push or backup, set each again: \
+             `deployinator secrets set NAME --stage --service {name}`",
+            join(staged.iter().map(|it| &it.name))
+        ));
+    }
+    if in_use.is_empty() || secrets.hosts.iter().any(|it| it.runs_with_secrets) {
+        return Ok(());
+    }
+    let names = join(in_use.iter().map(|it| &it.name));
+    Err(Failure::failed(
+        format!("the backup lacks the secrets of {name}: {names}"),
+        &format!("set them: `deployinator secrets import FILE --service {name} --wait`"),
+    ))
 }
 
 /// Returns the lines of the summary.
@@ -110,6 +132,15 @@ pub(crate) async fn run(
             Some(domain) => format!("{name} serves https://{domain}"),
             None => format!("{name} runs"),
         });
+    }
+    for service in recovery.context.client.status(None).await?.services {
+        if service.host(recovery.host.as_str()).is_none() {
+            let name = &service.service;
+            lines.push(format!(
+                "{name} has no host, and is not restored. If you had removed it, do so again, or backups may fail: \
+                 `deployinator remove {name}`"
+            ));
+        }
     }
     lines.push(format!(
         "on the backup machine, and any other with the fleet's folder, now run `deployinator recover {}`",
@@ -366,18 +397,8 @@ impl Recovery<'_> {
 
         let secrets =
             self.context.client.secrets(Some(name)).await?.services.pop().unwrap_or_default();
-        if !self.backup.has_secrets()
-            && !secrets.secrets.is_empty()
-            && secrets.hosts.iter().all(|it| !it.complete)
-        {
-            let text = format!(
-                "the backup lacks the secrets of {name}: {}",
-                join(secrets.secrets.iter().map(|it| &it.name))
-            );
-            return Err(Failure::failed(
-                text,
-                &format!("set them: `deployinator secrets import FILE --service {name} --wait`"),
-            ));
+        if !self.backup.has_secrets() && secrets.hosts.iter().all(|it| !it.complete) {
+            check_missing_secrets(name, &secrets)?;
         }
         let is_first = service.completed.is_none();
         if service.active.is_some_and(|it| {

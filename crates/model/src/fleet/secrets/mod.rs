@@ -104,12 +104,10 @@ impl Secrets {
         self.latest.is_some() || !self.staged.is_empty()
     }
 
-    /// The names of the secrets that a host must store: those in use, and the staged ones.
+    /// The names of the secrets of the current release, and of open rollouts.
     #[must_use]
     pub fn names_in_use(&self) -> BTreeSet<&String> {
-        let in_versions = self.versions.iter().flat_map(|version| version.entries.keys());
-        let staged = self.staged.iter().filter(|(_, entry)| entry.is_some());
-        in_versions.chain(staged.map(|(name, _)| name)).collect()
+        self.versions.iter().flat_map(|version| version.entries.keys()).collect()
     }
 
     #[must_use]

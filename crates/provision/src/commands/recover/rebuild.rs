@@ -118,6 +118,12 @@ pub(super) async fn prepare(
             }
         }
     }
+    for name in saved.iter().flat_map(|saved| saved.current_services()) {
+        if restored.record.current_services().all(|current| current != name) {
+            plan.notes.push(format!("{name} was removed, so its data is not restored"));
+            stay_down.remove(name);
+        }
+    }
     // Only a folder has releases to start.
     stay_down.retain(|name| {
         let service = state.services.get(name).filter(|_| args.folder.is_some());
