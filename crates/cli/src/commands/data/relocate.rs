@@ -59,6 +59,11 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
     let bytes = source.size().await;
     check_space(&target, bytes)?;
     host_data::warn_of_unused(name, from.as_str(), &source.listing);
+    // Among them are the differences between the two hosts, such as in a service's variables.
+    for notice in &status.notices {
+        let hosts = notice.hosts.iter().filter(|it| *it == from.as_str() || *it == to.as_str());
+        hosts.for_each(|host| warn(&format!("{host} {}", notice.text)));
+    }
     if service.host(from.as_str()).is_some_and(|it| it.parked.is_some() && !it.is_transferring()) {
         warn(&format!(
             "{from} is drained, but that will not keep {services} from starting on {to}"
