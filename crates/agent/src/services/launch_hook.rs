@@ -96,7 +96,7 @@ impl Host {
         self.rename_warning.call_once(|| {
             warn!(
                 "the launch hook waits, because {service} has no release, and {predecessor} serves its target group \
-                 on other hosts: push a release to {service}, or give it the name {predecessor} again"
+                 on other hosts: set the secrets of {service} and push to it, or give it the name {predecessor} again"
             );
         });
         false

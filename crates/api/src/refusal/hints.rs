@@ -223,7 +223,7 @@ fn other_rejection_hint(rejection: &Rejection, service_name: &str) -> Option<Str
         }
         Rejection::SecretsDuringRollout { service, rollout } => format!(
             "wait for it, and try again: `deployinator watch {rollout} --service {service}`. Or add --stage, which also \
-             gives the change to a push that is staging or halted"
+             gives the change to a push that is staging or halted. If a wrong secret has halted it: `deployinator abort {service}`"
         ),
         Rejection::SecretsWhileMixed { .. } => {
             "push or roll back first; or add --stage, and then push".into()

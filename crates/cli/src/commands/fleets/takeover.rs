@@ -45,7 +45,8 @@ pub(super) fn run(
     let has_joined = fleets.replaceable(name, &ca, "give that name in place of FLEET")?.is_some();
     if fs::read_to_string(folder.join("ca/ca.crt")).is_ok_and(|own| !ca.contains(own.trim())) {
         let text = format!("{} has the CA of another fleet", folder.display());
-        return Err(Failure::rejected(text, "choose another name for this one"));
+        let next = "choose another name for this one; or, if the fleet has a new CA, move that folder elsewhere, and try again";
+        return Err(Failure::rejected(text, next));
     }
     if !has_joined && !copy.join("people").join(record.admin.as_str()).join("tls.key").exists() {
         let next = "first get a certificate of your own from an admin: `deployinator people join`";

@@ -48,6 +48,11 @@ impl Rollout {
                 SetPolicy::StopFirst(self.service.as_str())
             )
         };
+        if self.kind == RolloutKind::Restart && self.changes_secrets() {
+            return format!(
+                "If a new secret is wrong, abort, and set it again. If the service fails only beside its old process, {remedy}"
+            );
+        }
         format!("If the release is good, and fails only beside the old one, {remedy}")
     }
 
