@@ -167,7 +167,8 @@ fn dry_run_names_a_service_that_was_removed_after_the_backup() {
     run(async || {
         let world = World::new(4).await;
         world.run_all(&["setup h1 h2 h3 --service web", "setup h1 --service blog"]).await;
-        world.back_up(&[Deployed { service: "blog", application: "b", port: None }]).await;
+        let deployed = |service, application| Deployed { service, application, port: None };
+        world.back_up(&[deployed("web", "a"), deployed("blog", "b")]).await;
         world.run_all(&["remove blog h1"]).await;
         world.lose_hosts();
 
