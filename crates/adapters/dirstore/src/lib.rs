@@ -175,6 +175,17 @@ impl Store {
         blocking(&attempted, move || release_dir.prepare_start(&id, &service, user)).await
     }
 
+    /// Like [`ReleaseStore::collect`], but calls `keep` only once no release can be staged.
+    pub async fn collect_except(
+        &self,
+        keep: impl FnOnce() -> BTreeSet<ReleaseId> + Send + 'static,
+    ) -> Result<Vec<ReleaseId>, Fault> {
+        self.with_write_lock("collect old releases".into(), move |release_dir| {
+            release_dir.collect(&keep())
+        })
+        .await
+    }
+
     /// Deletes these releases and their repair copies, regardless of `keep_releases`.
     pub async fn discard(&self, releases: BTreeSet<ReleaseId>) -> Result<(), Fault> {
         self.with_write_lock("delete releases".into(), move |release_dir| {
@@ -309,10 +320,7 @@ impl ReleaseStore for Store {
 
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
         let keep = keep.clone();
-        self.with_write_lock("collect old releases".into(), move |release_dir| {
-            release_dir.collect(&keep)
-        })
-        .await
+        self.collect_except(move || keep).await
     }
 }
 

@@ -149,6 +149,15 @@ struct Inner {
 }
 
 impl Store {
+    /// Like [`ReleaseStore::collect`], but calls `keep` only once no release can be staged.
+    pub async fn collect_except(
+        &self,
+        keep: impl FnOnce() -> BTreeSet<ReleaseId>,
+    ) -> Result<Vec<ReleaseId>, Fault> {
+        let removed = self.inner.remove_selected(|order| self.inner.surplus(order, &keep())).await;
+        removed.map_err(|error| error.into_fault("collect old releases"))
+    }
+
     /// Deletes these releases, regardless of `keep_releases`.
     pub async fn discard(&self, releases: BTreeSet<ReleaseId>) -> Result<(), Fault> {
         let select =
@@ -273,7 +282,6 @@ impl ReleaseStore for Store {
     }
 
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
-        let collected = self.inner.collect(keep).await;
-        collected.map_err(|error| error.into_fault("collect old releases"))
+        self.collect_except(|| keep.clone()).await
     }
 }

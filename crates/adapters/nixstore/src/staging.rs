@@ -317,13 +317,6 @@ impl Inner {
         verified
     }
 
-    pub(crate) async fn collect(
-        &self,
-        keep: &BTreeSet<ReleaseId>,
-    ) -> Result<Vec<ReleaseId>, StoreError> {
-        self.remove_selected(|order| self.surplus(order, keep)).await
-    }
-
     /// Removes the releases that `select` chooses from the staged ones, and returns them.
     pub(crate) async fn remove_selected(
         &self,
@@ -360,7 +353,11 @@ impl Inner {
 
     /// The releases to remove. Members of an index do not count towards the limit, and are removed
     /// with their index.
-    fn surplus(&self, order: &[ReleaseId], keep: &BTreeSet<ReleaseId>) -> Vec<ReleaseId> {
+    pub(crate) fn surplus(
+        &self,
+        order: &[ReleaseId],
+        keep: &BTreeSet<ReleaseId>,
+    ) -> Vec<ReleaseId> {
         let members_without = |removed: &[ReleaseId]| -> BTreeSet<ReleaseId> {
             let remaining = order.iter().chain(keep).filter(|id| !removed.contains(id));
             remaining.flat_map(|id| self.members(id)).collect()

@@ -5,6 +5,8 @@ mod lookup;
 mod peers;
 pub mod sources;
 mod system;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeSet,
@@ -199,6 +201,27 @@ impl HostStore {
         }
     }
 
+    /// Removes old releases, except those in `keep` and those that the fleet needs on this host.
+    /// Services share the store, so another one may have staged a release since `keep` was chosen.
+    async fn collect_unassigned(
+        &self,
+        mut keep: BTreeSet<ReleaseId>,
+    ) -> Result<Vec<ReleaseId>, Fault> {
+        let assignments = self.consumer.as_ref().map(|consumer| consumer.assignments.clone());
+        let keep_now = move || {
+            if let Some(assignments) = assignments {
+                for assigned in assignments.borrow().services.values() {
+                    keep.extend(assigned.keep.iter().cloned());
+                }
+            }
+            keep
+        };
+        match &self.kind {
+            Kind::Directory(store) => store.directories().collect_except(keep_now).await,
+            Kind::Nix(store) => store.collect_except(keep_now).await,
+        }
+    }
+
     /// The files of a release that was uploaded or fetched to this host.
     pub(crate) fn unstaged_root(&self, release: &ReleaseId) -> Option<PathBuf> {
         let Kind::Directory(store) = &self.kind else { return None };
@@ -358,7 +381,7 @@ impl ReleaseStore for HostStore {
             self.consumer.as_ref().map(|consumer| consumer.assignments.borrow().completed.clone());
         let mut removed = Vec::new();
         for keep in [&(keep | &completed.unwrap_or_default()), keep] {
-            removed.extend(self.backend().collect(keep).await?);
+            removed.extend(self.collect_unassigned(keep.clone()).await?);
         }
         self.collect_images(keep.clone()).await.map(|()| removed)
     }
