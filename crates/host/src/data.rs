@@ -9,19 +9,20 @@ use std::{
     collections::BTreeSet,
     fs::{self, DirEntry},
     io,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
 use config::Definition;
 use model::{ReleaseId, ServiceName};
 
-use crate::{ledger, state_file, writable::Folders};
+use crate::{checks::databases, ledger, state_file, writable::Folders};
 
 pub(crate) const FOLDER: &str = "data";
 /// The prefix of the agent's own entries.
 const RESERVED: &str = ".deployinator-";
 /// The directory that keeps, per release, the `writable` folders that an earlier release declared
-/// `persistent`.
+/// `persistent`, and the databases from other writable folders.
 const RETAINED: &str = ".deployinator-writable";
 /// The links to the folders that other services of an image share with this one.
 pub(crate) const SHARED: &str = ".deployinator-shared";
@@ -200,7 +201,8 @@ impl<'a> Data<'a> {
     }
 
     /// Rescues an old release's mirror from deletion by moving it into [`RETAINED`], if the service
-    /// has written files in it at a path that another release declares persistent.
+    /// has written files in it at a path that another release declares persistent. Otherwise, this
+    /// rescues only the folders with a database.
     pub(crate) fn preserve_mirror(&self, mirror: &Path) -> io::Result<()> {
         let mirror = mirror.canonicalize()?;
         let mirror_data =
@@ -222,21 +224,40 @@ impl<'a> Data<'a> {
                 && it.canonicalize().is_ok_and(|real| real == it)
                 && has_file(&it, is_written)
         }) {
+            return self.preserve_databases(&mirror);
+        }
+        let destination = self.retained_for(&mirror).join("mirror");
+        Folders::create_parents(&destination)?;
+        move_data(&mirror, &destination)
+    }
+
+    /// Moves whole entries of the mirror, because the service could replace any deeper folder with
+    /// a link to another application's data.
+    fn preserve_databases(&self, mirror: &Path) -> io::Result<()> {
+        let files = databases::find(mirror, &[PathBuf::new()], usize::MAX);
+        let entries: BTreeSet<_> = files.iter().filter_map(|file| file.iter().next()).collect();
+        if entries.is_empty() {
             return Ok(());
         }
-        let destination =
-            self.dir.join(RETAINED).join(mirror.file_name().unwrap_or_default()).join("mirror");
+
+        // The same release may have been deployed and deleted before.
+        let retained = self.retained_for(mirror);
+        let mut number = 1;
+        while retained.join(format!("databases-{number}")).exists() {
+            number += 1;
+        }
+        let destination = retained.join(format!("databases-{number}"));
         Folders::create_parents(&destination)?;
-        fs::rename(&mirror, &destination).map_err(|error| {
-            io::Error::new(
-                error.kind(),
-                format!(
-                    "{} has data, and cannot be moved to {}: {error}",
-                    mirror.display(),
-                    destination.display()
-                ),
-            )
-        })
+        // The files may be readable by all, because the mirror kept other applications out.
+        fs::DirBuilder::new().mode(0o700).create(&destination)?;
+        let moved =
+            entries.iter().try_for_each(|it| move_data(&mirror.join(it), &destination.join(it)));
+        // Each further attempt would leave another empty folder.
+        moved.inspect_err(|_| drop(fs::remove_dir(&destination)))
+    }
+
+    fn retained_for(&self, mirror: &Path) -> PathBuf {
+        self.dir.join(RETAINED).join(mirror.file_name().unwrap_or_default())
     }
 
     fn is_unused(&self, names: &[PathBuf], path: &Path) -> bool {
@@ -316,6 +337,17 @@ impl<'a> Data<'a> {
 
 pub(crate) fn flat_name(folder: &Path) -> String {
     folder.to_string_lossy().replace('/', "+")
+}
+
+fn move_data(source: &Path, destination: &Path) -> io::Result<()> {
+    fs::rename(source, destination).map_err(|error| {
+        let text = format!(
+            "{} has data, and cannot be moved to {}: {error}",
+            source.display(),
+            destination.display()
+        );
+        io::Error::new(error.kind(), text)
+    })
 }
 
 /// Whether one folder is the other or contains it, under any alias.

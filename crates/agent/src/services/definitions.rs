@@ -153,7 +153,7 @@ pub(super) fn unused_data_notice(
 
 pub(super) fn kept_folders_notice(state: &Path, name: &ServiceName) -> Option<String> {
     Some(format!(
-        "keeps the files that {name} wrote where a persistent folder was only writable, by release, in {}. The running \
+        "keeps data that {name} wrote to folders that were only writable, by release, in {}. The running \
          release may still use its own",
         Data::of(state, name).retained_dir()?.display()
     ))

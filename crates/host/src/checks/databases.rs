@@ -28,7 +28,7 @@ pub fn warning(state: &Path, service: &ServiceName, release: &Release) -> Option
     let before = Definition::of(&current, service, &BTreeSet::new()).ok()?;
     let after = Definition::of(release, service, &BTreeSet::new()).ok()?;
     let mirror = mirror_of(state, service, &current.id);
-    let file = find_database(&mirror, &before.writable)?;
+    let file = find(&mirror, &before.writable, MAX_ENTRIES).into_iter().next()?;
 
     let listed = after.persistent.iter().find(|folder| file.starts_with(folder));
     let folder = listed.map(PathBuf::as_path).or(file.parent())?;
@@ -46,20 +46,23 @@ pub fn warning(state: &Path, service: &ServiceName, release: &Release) -> Option
     ))
 }
 
-/// The first SQLite file in these folders of the mirror. Links are skipped, because they lead to
-/// folders that outlive the release.
-fn find_database(mirror: &Path, folders: &[PathBuf]) -> Option<PathBuf> {
+/// The SQLite files that the service has written in these folders of the mirror, among the first
+/// `budget` entries. Links are skipped, because they lead to folders that outlive the release.
+pub(crate) fn find(mirror: &Path, folders: &[PathBuf], mut budget: usize) -> Vec<PathBuf> {
     let mut pending = VecDeque::from(folders.to_vec());
-    let mut budget = MAX_ENTRIES;
+    let mut found = Vec::new();
     while let Some(path) = pending.pop_front() {
         let Ok(metadata) = mirror.join(&path).symlink_metadata() else { continue };
-        if path.iter().any(|part| TEMPORARY_FOLDERS.iter().any(|name| part == *name)) {
+        // The folders of an image have flat names, such as `+app+tmp`.
+        if path.to_string_lossy().split(['/', '+']).any(|part| TEMPORARY_FOLDERS.contains(&part)) {
             continue;
         }
-        if metadata.is_file() && metadata.len() > 0 && manifest::is_database_file(&path) {
-            return Some(path);
-        }
-        if metadata.is_dir() {
+        // The release's own files are read-only.
+        let is_written =
+            metadata.is_file() && metadata.len() > 0 && !metadata.permissions().readonly();
+        if is_written && manifest::is_database_file(&path) {
+            found.push(path);
+        } else if metadata.is_dir() {
             let entries = fs::read_dir(mirror.join(&path)).into_iter().flatten().flatten();
             for entry in entries.take(budget) {
                 budget -= 1;
@@ -67,5 +70,5 @@ fn find_database(mirror: &Path, folders: &[PathBuf]) -> Option<PathBuf> {
             }
         }
     }
-    None
+    found
 }

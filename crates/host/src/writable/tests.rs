@@ -214,6 +214,31 @@ fn files_written_after_a_rollback_to_a_writable_folder_are_kept() {
 }
 
 #[test]
+fn a_database_in_a_writable_folder_outlives_its_release() {
+    let fixture = Fixture::new();
+    let web = "web".parse().unwrap();
+    let release = fixture.release("one", &["seeds/cities.db"], "['data', 'tmp', 'log']", "[]");
+    let shipped = fixture.root("one").join("seeds/cities.db");
+    fs::set_permissions(shipped, Permissions::from_mode(0o444)).unwrap();
+    for rows in ["first rows", "second rows"] {
+        let mirror = fixture.mirror("web", &release).unwrap();
+        for file in ["data/shop.db", "data/shop.db-wal", "tmp/pages.db", "log/today"] {
+            fs::write(mirror.join(file), rows).unwrap();
+        }
+        remove_mirrors(fixture.dir.path(), &web, &BTreeSet::new()).unwrap();
+        assert!(!mirror.exists());
+    }
+
+    let kept = Data::of(fixture.dir.path(), &web).retained_dir().unwrap().join("one");
+    for (folder, rows) in [("databases-1", "first rows"), ("databases-2", "second rows")] {
+        let folder = kept.join(folder);
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1, "only data is kept");
+        assert_eq!(fs::read_to_string(folder.join("data/shop.db-wal")).unwrap(), rows);
+        assert_eq!(folder.metadata().unwrap().mode() & 0o777, 0o700);
+    }
+}
+
+#[test]
 fn a_rollback_moves_a_writable_folder_out_of_its_mirror() {
     let fixture = Fixture::new();
     let one = fixture.release("one", &["app.rb"], "['storage']", "[]");
