@@ -46,8 +46,15 @@ async fn service(context: &Context, args: &DataArgs) -> Result<ServiceStatus, Fa
     })
 }
 
-/// Prints the command's effect, and asks unless `--yes` is set.
-fn announce(context: &mut Context, yes: bool, effect: &str) -> Result<(), Failure> {
+/// Prints the effect of a command that stops the services `stopped`, and asks unless `--yes` is
+/// set.
+async fn announce(
+    context: &mut Context,
+    yes: bool,
+    stopped: &[String],
+    effect: &str,
+) -> Result<(), Failure> {
+    outage::warn_of_probations(&context.client.status(None).await?, stopped);
     if !yes && !confirm::can_prompt() {
         return Err(Failure::usage(effect, "add --yes to confirm"));
     }

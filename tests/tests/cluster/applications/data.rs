@@ -230,6 +230,23 @@ async fn rollback_to_another_folder_asks_first() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn save_names_the_probations_of_other_services() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "[service.db]\n")?, "").await?;
+    fixture.set_policy("probation = '10m'").await?;
+    for service in ["db", "web"] {
+        run_ok(&fixture, &[0], &push_command(&fixture, &[service], "storage")?).await?;
+    }
+
+    let save = format!("data save db --yes --to {}", fixture.dir().join("db.tar").display());
+    let warning =
+        "web is on probation, so its release is rolled back if it keeps crashing without db";
+    let output = expect_exit(&fixture, &[], 0, &save, (0, warning)).await?;
+    assert!(!output.contains("db is on probation"), "{output}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn overlap_without_the_data_key_is_not_silent() -> Result<()> {
     const WARNING: &str = "can lose writes";
     let mut fixture =

@@ -96,6 +96,7 @@ async fn check_and_announce(
 
     host_data::warn_of_removed_services(&status, |_, _| true);
     let mut stopped = Vec::new();
+    let mut stops = Vec::new();
     let mut bytes = 0;
     for part in parts::list(context, &state, &status).await? {
         let Source::Data(location) = &part.source else { continue };
@@ -107,7 +108,8 @@ async fn check_and_announce(
         bytes += location.size().await;
         if !args.live {
             location.check_stoppable()?;
-            stopped.push(format!("{} on {}", location.services(), location.host));
+            stopped.extend_from_slice(location.service_names());
+            stops.push(format!("{} on {}", location.services(), location.host));
         }
     }
     draft::check_space(parent, bytes)?;
@@ -120,9 +122,9 @@ async fn check_and_announce(
     }
     let effect = format!(
         "this stops each in turn, {STOP_LENGTH}: {}. --live stops nothing, but can copy a database in a damaged state",
-        stopped.join("; ")
+        stops.join("; ")
     );
-    super::announce(context, context.options.yes, &effect)
+    super::announce(context, context.options.yes, &stopped, &effect).await
 }
 
 async fn write(

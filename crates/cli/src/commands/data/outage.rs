@@ -1,16 +1,14 @@
-//! Tells the user if a save has stopped a site for longer than its balancer holds requests.
-//!
-//! The times come from the fleet's events, because the service usually returns while this command
-//! is busy with the download.
+//! Tells the user what the stop of a service costs: visitors' requests, or a client's probation.
 
 use std::time::Duration;
 
 use api::{
     Client, Step,
     format::seconds,
-    v1::{self, HostPhase, SettledWord, event::Detail, events_response::Item},
+    v1::{self, HostPhase, Probation, SettledWord, event::Detail, events_response::Item},
 };
 use model::ServiceName;
+use provision::join;
 use tokio::time::timeout;
 
 use super::location::Location;
@@ -23,7 +21,24 @@ const MIN_HOLD_MS: u64 = 3_000;
 const MAX_HOLD_MS: u64 = 600_000;
 const MINUTE_MS: u64 = 60_000;
 
-/// Call it once the services of `stops` serve again.
+/// The fleet cannot tell a bad release from one that crashes because its database is stopped.
+pub(super) fn warn_of_probations(status: &v1::StatusResponse, stopped: &[String]) {
+    for service in &status.services {
+        let name = &service.service;
+        let is_running =
+            service.probation.as_ref().is_some_and(|it| it.state == Probation::RUNNING);
+        let others = join(stopped.iter().filter(|it| *it != name));
+        if is_running && !others.is_empty() {
+            warn(&format!(
+                "{name} is on probation, so its release is rolled back if it keeps crashing without {others}. \
+                 To wait for the probation's end: `deployinator watch {name} --until stable`"
+            ));
+        }
+    }
+}
+
+/// Call it once the services of `stops` serve again. The times come from the fleet's events,
+/// because the service usually returns while this command is busy with the download.
 pub(super) async fn warn_of_short_holds(
     client: &Client,
     source: &Location,

@@ -69,13 +69,10 @@ pub(super) async fn run(context: &mut Context, args: &MoveData) -> Result<u8, Fa
             "{from} is drained, but that will not keep {services} from starting on {to}"
         ));
     }
-    announce(
-        context,
-        common.yes,
-        &format!(
-            "this stops {services} until the data is copied from {from} to {to}; an interrupted copy leaves it running on {from}"
-        ),
-    )?;
+    let effect = format!(
+        "this stops {services} until the data is copied from {from} to {to}; an interrupted copy leaves it running on {from}"
+    );
+    announce(context, common.yes, source.service_names(), &effect).await?;
 
     let kept = copy_and_switch(context, args, &source, &target, bytes).await?;
     let mut done = target.done("data move", format!("moved the data of {services} to {to}"));

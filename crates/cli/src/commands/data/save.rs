@@ -45,7 +45,8 @@ pub(super) async fn run(context: &mut Context, args: &SaveData) -> Result<u8, Fa
     let stops = !args.live && !source.stands_by;
     if stops {
         source.check_stoppable()?;
-        announce(context, args.common.yes, &format!("this stops {subject} {STOP_LENGTH}"))?;
+        let effect = format!("this stops {subject} {STOP_LENGTH}");
+        announce(context, args.common.yes, source.service_names(), &effect).await?;
     } else if source.stands_by {
         warn(&format!("{} stands by, so its data may be outdated", source.host));
     }
