@@ -1,6 +1,6 @@
 //! `recover`: repairs a fleet from `setup` after a loss.
 
-use provision::{Outages, incomplete, join, recover, unchanged};
+use provision::{Outages, Session, incomplete, join, recover, unchanged};
 
 use super::{
     Context, ca, data, operator,
@@ -86,8 +86,8 @@ pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8,
         details.extend(recover::open_decisions(&session).await?);
     }
     details.extend(plan.notes);
-    if options.folder.is_some() && options.replace_ca {
-        details.push(format!("back up {}, which has the CA. With a new one, other people and CI need new certificates: `deployinator people add --help`", session.local.folder.display()));
+    if options.folder.is_some() {
+        details.extend(steps_for_others(&session, options.replace_ca));
     }
     if let Some(new_ca) = &plan.new_ca {
         details.extend(ca::locked_out(new_ca));
@@ -100,6 +100,26 @@ pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8,
     })?;
     outages.check(&format!("fleet {fleet} is recovered"), &details[1..])?;
     context.finish(&Done { details, ..Done::plain("recover") }.next(NEXT))
+}
+
+/// What other machines need after a recovery from a backup folder.
+fn steps_for_others(session: &Session, has_new_ca: bool) -> Vec<String> {
+    const OTHERS: &str = "on the backup machine, and any other with the fleet's folder, now run";
+    let local = &session.local;
+    if !has_new_ca {
+        return vec![format!("{OTHERS} `deployinator recover {}`", local.record.hosts[0].ssh)];
+    }
+    let fleet = &local.fleet;
+    let folder = local.folder.display();
+    vec![
+        format!(
+            "back up {folder}, which has the CA. With a new one, other people and CI need new certificates: `deployinator people add --help`"
+        ),
+        format!(
+            "{OTHERS} `deployinator fleets remove {fleet}`, move that folder elsewhere, \
+             and run `deployinator fleets add {fleet} --from COPY` with a copy of yours"
+        ),
+    ]
 }
 
 /// Checks the backup, if it is a folder. On a new machine, it also names the fleet.

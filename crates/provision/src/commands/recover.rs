@@ -20,7 +20,7 @@ use std::{
 
 use api::Failure;
 use clap::Args;
-use model::HostId;
+use model::{HostId, ServiceName};
 
 pub use self::{
     plan::{Plan, Step},
@@ -159,6 +159,12 @@ pub async fn prepare(
         session.warn("this machine's CA works, so it is kept. If its key may have leaked: `deployinator ca replace`");
     }
     Ok(plan)
+}
+
+/// The services that the fleet's settings list as removed.
+pub fn removed_services(session: &Session) -> Result<Vec<ServiceName>, Failure> {
+    let services = spare(session)?.unwrap_or_default().services.into_iter();
+    Ok(services.filter(|(_, it)| it.is_removed()).map(|(name, _)| name).collect())
 }
 
 /// Waits until the deployed sites serve. Call it last, also if the plan has no steps.

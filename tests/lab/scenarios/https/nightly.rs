@@ -95,3 +95,24 @@ async fn backup_has_the_service_of_a_colleagues_new_host() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_that_was_removed_after_the_backup_stays_removed() -> Result<()> {
+    run_scenario(3, async |user: &mut Workstation| {
+        // A rebuild installs packages.
+        let _internet = Internet::start(user, 0).await?;
+        user.setup("h1 --service web", 0).await?;
+        user.run_script(COLLEAGUE, 0).await?;
+        user.cli("cluster backup --folder first --secrets --yes", 0).await?;
+        user.run_script("mv first/* backup", 0).await?;
+        user.cli_over_ssh("remove api --yes", 0).await?;
+        user.hosts[0].power_off();
+        user.hosts[1].power_off();
+
+        let output = user.cli_over_ssh("recover h3 --lost h1 h2 --from backup --yes", 0).await?;
+        assert_contains(&output, &["api was removed", "now run `deployinator recover "])?;
+        user.cli("status --check", 0).await?;
+        user.cli("cluster backup --folder second --secrets --yes", 0).await.map(drop)
+    })
+    .await
+}

@@ -6,7 +6,7 @@ use std::{fs::File, slice, time::Duration};
 
 use api::{
     Exit, Operation,
-    v1::{self, HostRequest, ServiceSecrets, ServiceStatus, StatusResponse},
+    v1::{self, HostRequest, RemoveServiceRequest, ServiceSecrets, ServiceStatus, StatusResponse},
 };
 use model::{
     HostId, ServiceName,
@@ -17,6 +17,7 @@ use provision::{
     backup::{self, DataArchive, Folder},
     collect_all, join,
     local::{Restore, failed},
+    recover,
 };
 use tokio::time::Instant;
 
@@ -88,6 +89,7 @@ pub(crate) async fn run(
     let mut recovery =
         Recovery { context, session, backup, host, by, timeout: timeout.max(TIMEOUT) };
 
+    recovery.repeat_removals().await?;
     let services = recovery.services().await?;
     let mut blocked = Vec::new();
     let mut failures = Vec::new();
@@ -142,14 +144,32 @@ pub(crate) async fn run(
             ));
         }
     }
-    lines.push(format!(
-        "on the backup machine, and any other with the fleet's folder, now run `deployinator recover {}`",
-        recovery.session.local.record.hosts[0].ssh
-    ));
     Ok(lines)
 }
 
 impl Recovery<'_> {
+    /// The backup's state brings back the services that were removed after it. They would count as
+    /// down, and their missing data would fail every later backup.
+    async fn repeat_removals(&self) -> Result<(), Failure> {
+        let client = &self.context.client;
+        let status = client.status(None).await?;
+        for name in recover::removed_services(self.session)? {
+            if status.service(name.as_str()).is_some_and(|it| it.hosts.is_empty()) {
+                let by = Operator::new(self.by.name.as_str(), "removed after the backup");
+                let request = RemoveServiceRequest {
+                    service: name.to_string(),
+                    by: Some(by.into()),
+                    ..RemoveServiceRequest::default()
+                };
+                // This must not keep the other services down. The summary names what is left.
+                if let Err(error) = client.operate(Operation::RemoveService(request)).await {
+                    warn(&format!("cannot remove {name} again: {}", Failure::from(error).text));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The host's services, in the order of their start: a database has data, and no site.
     async fn services(&self) -> Result<Vec<ServiceName>, Failure> {
         let mut all = self.context.client.status(None).await?.services;
