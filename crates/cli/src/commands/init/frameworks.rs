@@ -19,6 +19,7 @@ const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin:/run/current-system/sw/b
 
 const SQLITE_NOTE: &str = "a release is read-only: if production uses SQLite, keep its file in a persistent folder, on a single host";
 
+const DEBUG_NOTE: &str = "the settings turn on DEBUG by default, which shows your code and settings to visitors: turn it off, and set your own SECRET_KEY as a secret";
 const HUEY_NOTE: &str = "give the HUEY setting a fixed \"name\", or the worker gets no tasks: the default is the database's path, which differs for each service and release";
 
 const ASSETS_NOTE: &str = "pages can miss their scripts during a rollout: follow the guide \"Serve static assets during a rollout\"";
@@ -128,6 +129,9 @@ fn django(root: &Path) -> Option<Project> {
                 .push("the release must contain the output of `manage.py collectstatic`".into());
             project.notes.push(ASSETS_NOTE.into());
         }
+        if read_code(root, &module_file(&module)).is_some_and(|it| may_turn_on_debug(&it)) {
+            project.notes.push(DEBUG_NOTE.into());
+        }
         project.may_use_sqlite = mentions(root, &module_file(&module), "backends.sqlite3");
         let has_name =
             ["\"name\"", "'name'"].iter().any(|key| mentions(root, &module_file(&module), key));
@@ -152,6 +156,13 @@ fn production_settings(root: &Path, module: &str) -> Option<String> {
         .find(|module| root.join(module_file(module)).exists())
 }
 
+/// Whether `DEBUG` is true, or has that default. A value that it is compared with does not count.
+fn may_turn_on_debug(settings: &str) -> bool {
+    let values = settings.lines().filter_map(|line| line.strip_prefix("DEBUG ="));
+    let mut defaults = values.filter_map(|value| value.split("==").next());
+    defaults.any(|default| default.to_lowercase().contains("true"))
+}
+
 fn module_file(module: &str) -> String {
     format!("{}.py", module.replace('.', "/"))
 }
@@ -164,9 +175,16 @@ fn python(root: &Path) -> Project {
     if has_procfile {
         environment.push(("PATH", format!("vendor/bin:{SYSTEM_PATH}")));
     }
+    // A server such as Gunicorn holds its port even while the application fails to load.
+    let servers = ["django", "fastapi", "flask", "gunicorn", "starlette", "uvicorn"];
+    let mut packages =
+        ["requirements.txt", "pyproject.toml"].into_iter().filter_map(|file| read_code(root, file));
+    let speaks_http =
+        packages.any(|text| servers.iter().any(|name| text.to_lowercase().contains(name)));
     Project {
         kind: "Python".into(),
         framework: Some(Framework::Python),
+        probe: if speaks_http { Probe::HomePage } else { Probe::Tcp },
         may_use_sqlite: ["app.py", "config.py", "main.py", "settings.py"]
             .iter()
             .any(|file| mentions(root, file, "sqlite")),

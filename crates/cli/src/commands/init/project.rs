@@ -125,6 +125,14 @@ impl Project {
                     .push("replace bin/serve with the command that starts your application".into());
             }
         }
+        // It would also run without the key, but a project may have it for another purpose.
+        if project.migrate.is_none() && !project.is_image() && root.join("bin/migrate").exists() {
+            project.migrate = Some(argv("bin/migrate"));
+            project.notes.push(
+                "bin/migrate runs once for each release. If it is not your database's migration, set `migrate = [\"true\"]`"
+                    .into(),
+            );
+        }
         if project.kind.is_empty() {
             project.kind = "this folder".into();
         }

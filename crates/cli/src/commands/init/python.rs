@@ -7,7 +7,10 @@ use std::{fs::File, io::Read as _, path::Path};
 
 use regex_lite::Regex;
 
-use super::{files::read_code, project::Project};
+use super::{
+    files::{mentions, read_code},
+    project::Project,
+};
 
 /// Shell words after which a program's name follows.
 const PREFIXES: [&str; 8] = ["do", "else", "env", "exec", "if", "then", "until", "while"];
@@ -20,6 +23,8 @@ const HEAD_BYTES: u64 = 512;
 /// Gives pip's scripts a first line that works on any host. Pip starts with `/bin/sh` if its
 /// Python's path is long, or has spaces. Perl edits files in the same way on macOS and Linux.
 const FIX_SCRIPTS: &str = r"perl -0777 -pi -e 's{\A#!(.*python.*|/bin/sh(?=\n...exec))}{#!/usr/bin/env python3}' vendor/bin/*";
+/// With hashes, pip would refuse further packages.
+const UV_EXPORT: &str = "uv export -q --no-dev --no-hashes -o requirements.txt && ";
 /// A release's files get new timestamps, which would make ordinary bytecode stale.
 const COMPILE: &str = "python3 -m compileall -q --invalidation-mode unchecked-hash vendor";
 
@@ -77,12 +82,17 @@ impl<'a> Commands<'a> {
     pub(super) fn build_note(&self, extra_packages: &str) -> String {
         let has = |file: &str| self.root.join(file).exists();
         let is_package = !has("requirements.txt") && has("pyproject.toml");
-        let packages = if is_package { "." } else { "-r requirements.txt" };
+        // Uv does not build a project without a build system, and pip usually cannot.
+        let needs_export = is_package
+            && has("uv.lock")
+            && !mentions(self.root, "pyproject.toml", "[build-system]");
+        let export = if needs_export { UV_EXPORT } else { "" };
+        let packages = if is_package && !needs_export { "." } else { "-r requirements.txt" };
         let fix =
             if self.has_indirect_start { format!("{FIX_SCRIPTS} && ") } else { String::new() };
         format!(
             "install your packages into the release, with the same Python version as on the hosts: \
-             `pip install --no-compile --target vendor {extra_packages}{packages} && {fix}{COMPILE}`"
+             `{export}pip install --no-compile --target vendor {extra_packages}{packages} && {fix}{COMPILE}`"
         )
     }
 

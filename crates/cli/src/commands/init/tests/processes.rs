@@ -202,3 +202,41 @@ fn project_with_sqlite_learns_where_to_keep_it() {
         assert_output(files, &[r#"`persistent = ["storage"]`"#]);
     }
 }
+
+#[test]
+fn django_in_debug_mode_gets_a_note() {
+    for (line, is_on) in [
+        ("DEBUG = True", true),
+        ("DEBUG = envbool('DEBUG', 'True')", true),
+        ("DEBUG = getenv('DEBUG', 'true') == 'true'", true),
+        ("DEBUG = getenv('DEBUG') == 'True'", false),
+        ("DEBUG = False\n# DEBUG = True", false),
+    ] {
+        let text = output(&[MANAGE, ("shop/settings/dev.py", line)]);
+        assert_eq!(text.contains("turn on DEBUG"), is_on, "{line}");
+    }
+}
+
+#[test]
+fn uv_project_without_a_build_system_exports_its_packages() {
+    let files = |project| [MANAGE, ("uv.lock", ""), ("pyproject.toml", project)];
+    assert_output(&files("[project]"), &["`uv export", "gunicorn -r requirements.txt"]);
+    assert_output(&files("[project]\n[build-system]"), &["`pip install", "gunicorn . &&"]);
+}
+
+#[test]
+fn existing_migration_program_is_named() {
+    assert_output(
+        &[("bin/migrate", "")],
+        &["\nmigrate = [\"bin/migrate\"]", "migrate = [\"true\"]"],
+    );
+}
+
+#[test]
+fn python_web_application_gets_an_http_probe() {
+    assert_output(
+        &[("pyproject.toml", "[project]\ndependencies = ['Flask']")],
+        &["lenient = true"],
+    );
+    assert_output(&[("requirements.txt", "grpcio")], &[r#"probe = { kind = "tcp" }"#]);
+}
