@@ -94,10 +94,14 @@ pub(super) fn settings(
 }
 
 pub(super) fn invalid(host: &Host, problems: &str) -> Failure {
-    host.refusal(
-        &format!("invalid configuration: {problems}"),
-        &format!("correct the option, or the file in {CONFIG_DIR}"),
-    )
+    let mut next = format!("correct the option, or the file in {CONFIG_DIR}");
+    // The user has seldom chosen that port, and may not know of it.
+    if problems.lines().any(|line| line.contains(".beside") && line.contains("already used")) {
+        next = format!(
+            "a site also has a second port, beside, on which its new releases start: give the new service another port; or {next}"
+        );
+    }
+    host.refusal(&format!("invalid configuration: {problems}"), &next)
 }
 
 pub(super) fn added_services<'a>(

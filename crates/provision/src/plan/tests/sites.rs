@@ -245,6 +245,14 @@ fn public_front_host_warns() {
 }
 
 #[test]
+fn the_second_port_of_another_site_is_explained() {
+    let refusal = fleet_with_site(1, "2.9.0")
+        .whole_plan("--service blog --port 8180 --domain blog.example.com")
+        .unwrap_err();
+    assert!(format!("{refusal:?}").contains("a site also has a second port"), "{refusal:?}");
+}
+
+#[test]
 fn a_domain_of_another_service_is_refused() {
     let refusal = fleet_with_site(2, "2.6.2")
         .whole_plan("--service blog --port 9000 --domain shop.example.com")
