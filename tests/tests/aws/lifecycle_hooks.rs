@@ -272,6 +272,35 @@ async fn last_secret_copy_delays_termination() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn persistent_data_delays_termination_until_it_is_gone() -> Result<()> {
+    let cloud = Cloud::start(&fast_group_options()).await?;
+    let mut fixture = start_fleet(&cloud, 1, "").await?;
+    fixture.set_policy("").await?;
+    let source = fixture.release(&Recipe::good("release-1"))?;
+    let manifest = "version = 1\n[service.web]\npersistent = ['uploads']\n";
+    fs::write(format!("{source}/deployinator.toml"), manifest)?;
+    let pushed = run_ok(&fixture, &[0], &format!("push {source} --wait")).await?;
+    assert!(pushed.contains("which are lost with it"), "{pushed}");
+    let photo = fixture.fleet.agents[0].state.join("data/web/uploads/photo");
+    fs::write(&photo, "pixels")?;
+    let old = fixture.fleet.agents[0].host.clone();
+    add_to_scaling_group(&cloud, &old, &hooks(NEVER)).await?;
+    let new = scale_out(&cloud, &mut fixture, NEVER).await?;
+    wait_for_lifecycle_state(&cloud, &new, LifecycleState::InService).await?;
+
+    cloud.control.scale_in(&old).await?;
+    let advice = format!("data save web --host {old} --to");
+    wait_for_output(&fixture, "status", &advice).await?;
+    assert_delays_termination(&cloud, &old).await?;
+    let archive = fixture.dir().join("web.tar");
+    run_ok(&fixture, &[0], &format!("{advice} {} --yes", archive.display())).await?;
+    assert!(String::from_utf8_lossy(&fs::read(archive)?).contains("pixels"));
+
+    fs::remove_file(photo)?;
+    wait_for_lifecycle_state(&cloud, &old, LifecycleState::Terminated).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn last_upload_copy_delays_termination() -> Result<()> {
     let cloud = Cloud::start(&fast_group_options()).await?;
     // Allow only uploads. Otherwise the hosts would read the release's directory directly from this

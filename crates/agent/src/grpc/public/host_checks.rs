@@ -10,13 +10,14 @@ use std::{
 };
 
 use api::{Push, refusal, v1};
+use config::Inventory;
 use futures_util::future::join_all;
 use host::checks::{
     databases,
     definition::{self, PushOptions},
     exposed_ports, variables,
 };
-use model::{HostId, Release, ServiceName, secrets::list};
+use model::{HostId, Release, ServiceName, definition::DataMode, secrets::list};
 use tokio::{task::spawn_blocking, time::timeout};
 use tonic::Status;
 
@@ -204,9 +205,11 @@ impl Dispatcher {
         let overlap = status.overlap_warning(release, request.beside, fleet.fleet_level);
         let standby = status.standby_warning(release).filter(|_| !is_deployed);
         let spread = status.spread_warning(release, fleet.fleet_level);
+        let replacement = replacement_warning(self.context(), &status, service, release);
         let mut data = dropped_folders::warnings_for(link, service, status, release).await;
         data.extend(overlap.filter(|_| !is_deployed && !push.options.downtime));
-        data.extend(standby.into_iter().chain(spread));
+        // On EC2, the other values of `data` that `spread` suggests are refused.
+        data.extend(standby.into_iter().chain(replacement.or(spread)));
         let staging_obstacles = staging_obstacles(service, &answers);
         Ok((Warnings { data, settings, job_changes, staging_obstacles }, answers))
     }
@@ -218,6 +221,26 @@ fn staging_obstacles(service: &ServiceName, answers: &Answers) -> Vec<StagingObs
         Some(StagingObstacle { service: service.clone(), host: host.parse().ok()?, why })
     });
     obstacles.collect()
+}
+
+/// Warns if `release` brings a service's first persistent folders to EC2 instances.
+fn replacement_warning(
+    context: &Context,
+    status: &v1::ServiceStatus,
+    name: &ServiceName,
+    release: &Release,
+) -> Option<String> {
+    let folders = release.service(name)?.persistent()?;
+    if !matches!(context.settings.inventory, Inventory::Ec2(_))
+        || status.has_folders()
+        || release.data_mode(name) == Some(DataMode::PerHost)
+    {
+        return None;
+    }
+    Some(format!(
+        "each instance of {name} gets its own persistent folders {folders}, which are lost with it, also in an instance refresh. \
+         Keep data in a database or in S3. If the files may be lost, set data = \"per-host\""
+    ))
 }
 
 /// Says what becomes of a push to a service whose data may be on a lost host.

@@ -1,22 +1,27 @@
-//! Delays this host's termination while it has the last copy of a secret or an uploaded release.
+//! Delays this host's termination while it has the last copy of a secret, an uploaded release or
+//! a service's data.
 //!
-//! No data is sent from here: other hosts fetch it themselves, and secrets only with a grant.
+//! Nothing is sent from here. Other hosts fetch uploads themselves, and secrets with a grant. Only
+//! an operator saves data.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use api::v1::{CheckRequest, SecretHost};
-use config::Settings;
+use config::{Definition, Settings};
 use futures_util::future::BoxFuture;
+use host::data::{Data, has_more_than_placeholders};
 use model::{
-    ReleaseId, ServiceName,
+    HostId, Release, ReleaseId, ServiceName,
+    definition::DataMode,
     fleet::{Assignment, Message},
     termination::Initiator,
 };
 use ports::Lifecycle;
-use tokio::{sync::watch, time::sleep};
+use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use tracing::warn;
 
 use crate::{
@@ -44,6 +49,8 @@ enum LastCopy {
     Upload(ServiceName, ReleaseId),
     /// This host's disk is ahead of the log.
     Changes(ServiceName),
+    /// The service's persistent folders on this host.
+    Data(ServiceName, HostId),
 }
 
 impl LastCopy {
@@ -51,6 +58,7 @@ impl LastCopy {
         match self {
             Self::Secrets(service) => format!("the secrets of {service}"),
             Self::Changes(service) => format!("changes of {service} that the log lacks"),
+            Self::Data(service, _) => format!("the data of {service}"),
             Self::Upload(service, release) => format!("release {release} of {service}"),
         }
     }
@@ -65,12 +73,18 @@ impl LastCopy {
             Self::Changes(service) => {
                 format!("keep or discard the changes: `deployinator status {service}`")
             }
+            Self::Data(service, host) => {
+                format!("save it: `deployinator data save {service} --host {host} --to FILE`")
+            }
             Self::Upload(service, _) => format!("start another host of {service}"),
         }
     }
 
     fn service(&self) -> &ServiceName {
-        let (Self::Secrets(service) | Self::Upload(service, _) | Self::Changes(service)) = self;
+        let (Self::Secrets(service)
+        | Self::Upload(service, _)
+        | Self::Changes(service)
+        | Self::Data(service, _)) = self;
         service
     }
 }
@@ -158,6 +172,11 @@ impl LastCopies {
         let assignment = self.assignments.borrow().clone();
         let mut copies: Vec<_> = assignment.ahead.iter().cloned().map(LastCopy::Changes).collect();
         for (service, service_assignment) in &assignment.services {
+            if let Some(release) = &service_assignment.current
+                && self.has_data(service, release).await
+            {
+                copies.push(LastCopy::Data(service.clone(), self.link.host().clone()));
+            }
             let has_secrets = assignment.secrets.get(service).is_some_and(|it| {
                 let holds_any = !it.stored.versions.is_empty() || !it.stored.staged.is_empty();
                 holds_any && !it.values().is_empty()
@@ -189,6 +208,25 @@ impl LastCopies {
             }
         }
         copies
+    }
+
+    /// With `data = "per-host"`, the user has said that a new host can start without the files.
+    async fn has_data(&self, service: &ServiceName, release: &Release) -> bool {
+        if release.data_mode(service) == Some(DataMode::PerHost) {
+            return false;
+        }
+        let Ok(definition) = Definition::of(release, service, &BTreeSet::new()) else {
+            return false;
+        };
+        let state = self.context.state.path().to_owned();
+        let service = service.clone();
+        let search = move || {
+            let data = Data::of(&state, &service);
+            let mut folders =
+                definition.persistent.iter().map(|it| data.locate_for(&definition, it));
+            folders.any(|folder| folder.exists() && has_more_than_placeholders(&folder))
+        };
+        spawn_blocking(search).await.unwrap_or(true)
     }
 
     async fn is_last_copy(

@@ -106,8 +106,8 @@ struct NoticeWatcher {
     assignments: watch::Receiver<Arc<Assignment>>,
     running: watch::Receiver<RunningServices>,
     terminating: watch::Sender<Option<Initiator>>,
-    /// False while the termination must wait, because this host may have the last copy of a secret
-    /// or an upload.
+    /// False while the termination must wait, because this host may have the last copy of a
+    /// secret, an upload or data.
     may_terminate: watch::Sender<bool>,
 }
 
