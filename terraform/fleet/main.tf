@@ -183,3 +183,9 @@ resource "terraform_data" "launch_hook_warning" {
 
   input = "Warning: ${var.name} has no launch hook, so an instance refresh can replace every working host with one that serves nothing. Set launch_hook = {}, once new hosts get an agent of 0.5.0 or later."
 }
+
+resource "terraform_data" "single_host_warning" {
+  count = var.size == 1 ? 1 : 0
+
+  input = "Warning: ${var.name} has one host. If it is lost, its replacement starts without the fleet's secrets, policies and history, and reports no problem. Set size = 3, or keep copies of the secrets and run `deployinator cluster backup` daily."
+}

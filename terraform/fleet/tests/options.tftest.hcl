@@ -133,3 +133,14 @@ run "wrong_values" {
 
   expect_failures = [var.launch_hook, var.operator_cidrs, var.packages, var.metrics]
 }
+
+run "single_host_gets_a_warning" {
+  variables {
+    size = 1
+  }
+
+  assert {
+    condition     = strcontains(one(terraform_data.single_host_warning).input, "prod has one host")
+    error_message = "The plan warns that one host is the only copy."
+  }
+}
