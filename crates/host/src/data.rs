@@ -234,6 +234,11 @@ impl<'a> Data<'a> {
     /// Moves whole entries of the mirror, because the service could replace any deeper folder with
     /// a link to another application's data.
     fn preserve_databases(&self, mirror: &Path) -> io::Result<()> {
+        // An image's own files keep their modes, and would look like written ones.
+        let release = mirror.file_name().and_then(|it| it.to_str()?.parse::<ReleaseId>().ok());
+        if release.is_some_and(|it| it.is_image()) {
+            return Ok(());
+        }
         let files = databases::find(mirror, &[PathBuf::new()], usize::MAX);
         let entries: BTreeSet<_> = files.iter().filter_map(|file| file.iter().next()).collect();
         if entries.is_empty() {

@@ -73,7 +73,11 @@ pub async fn remove(
     blocking(|| {
         delete(&dir)?;
         Images::of(state, service).remove().map_err(RemovalError::Copies)?;
-        writable::remove_mirrors(state, service, &BTreeSet::new()).map_err(RemovalError::Copies)?;
+        // This keeps the data in the mirrors, which may fail on a full or separate disk.
+        if !assigned.removal.deletes_data {
+            writable::remove_mirrors(state, service, &BTreeSet::new())
+                .map_err(RemovalError::Copies)?;
+        }
         delete(&state.join(writable::MIRRORS).join(service.as_str()))?;
         if assigned.removal.deletes_data {
             // Without the folders, the restore could never finish. It would block the services

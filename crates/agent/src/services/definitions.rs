@@ -154,7 +154,7 @@ pub(super) fn unused_data_notice(
 pub(super) fn kept_folders_notice(state: &Path, name: &ServiceName) -> Option<String> {
     Some(format!(
         "keeps data that {name} wrote to folders that were only writable, by release, in {}. The running \
-         release may still use its own",
+         release may still use its own, but no folder named databases-NUMBER is in use",
         Data::of(state, name).retained_dir()?.display()
     ))
 }

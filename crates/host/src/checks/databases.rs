@@ -12,13 +12,13 @@ use model::{Release, ServiceName};
 use crate::{
     data::Data,
     sharing::{quote, serving},
-    writable::mirror_of,
+    writable::{assets, mirror_of},
 };
 
 /// A push must not wait for the search of a large cache.
 const MAX_ENTRIES: usize = 2000;
 /// A database in a folder with one of these names is meant to be lost.
-const TEMPORARY_FOLDERS: [&str; 2] = ["cache", "tmp"];
+const TEMPORARY_FOLDERS: [&str; 4] = ["cache", ".cache", "tmp", assets::FOLDER];
 
 /// Warns if `release` would start without a database of the serving release. The warning is printed
 /// after the host's name.
@@ -53,8 +53,7 @@ pub(crate) fn find(mirror: &Path, folders: &[PathBuf], mut budget: usize) -> Vec
     let mut found = Vec::new();
     while let Some(path) = pending.pop_front() {
         let Ok(metadata) = mirror.join(&path).symlink_metadata() else { continue };
-        // The folders of an image have flat names, such as `+app+tmp`.
-        if path.to_string_lossy().split(['/', '+']).any(|part| TEMPORARY_FOLDERS.contains(&part)) {
+        if path.iter().any(|part| TEMPORARY_FOLDERS.iter().any(|name| part == *name)) {
             continue;
         }
         // The release's own files are read-only.
