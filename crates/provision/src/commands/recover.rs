@@ -161,10 +161,11 @@ pub async fn prepare(
     Ok(plan)
 }
 
-/// The services that the fleet's settings list as removed.
-pub fn removed_services(session: &Session) -> Result<Vec<ServiceName>, Failure> {
-    let services = spare(session)?.unwrap_or_default().services.into_iter();
-    Ok(services.filter(|(_, it)| it.is_removed()).map(|(name, _)| name).collect())
+/// The services of the backup that the fleet's settings no longer have.
+pub fn removed_services(session: &Session, backup: &Folder) -> Result<Vec<ServiceName>, Failure> {
+    let Some(record) = spare(session)? else { return Ok(Vec::new()) };
+    let is_removed = |name: &&ServiceName| record.current_services().all(|it| it != *name);
+    Ok(backup.record.current_services().filter(is_removed).cloned().collect())
 }
 
 /// Waits until the deployed sites serve. Call it last, also if the plan has no steps.

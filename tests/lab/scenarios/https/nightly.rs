@@ -105,7 +105,7 @@ async fn service_that_was_removed_after_the_backup_stays_removed() -> Result<()>
         user.run_script(COLLEAGUE, 0).await?;
         user.cli("cluster backup --folder first --secrets --yes", 0).await?;
         user.run_script("mv first/* backup", 0).await?;
-        user.cli_over_ssh("remove api --yes", 0).await?;
+        user.cli_over_ssh("remove api --delete-data --yes", 0).await?;
         user.hosts[0].power_off();
         user.hosts[1].power_off();
 

@@ -153,7 +153,7 @@ impl Recovery<'_> {
     async fn repeat_removals(&self) -> Result<(), Failure> {
         let client = &self.context.client;
         let status = client.status(None).await?;
-        for name in recover::removed_services(self.session)? {
+        for name in recover::removed_services(self.session, self.backup)? {
             if status.service(name.as_str()).is_some_and(|it| it.hosts.is_empty()) {
                 let by = Operator::new(self.by.name.as_str(), "removed after the backup");
                 let request = RemoveServiceRequest {
