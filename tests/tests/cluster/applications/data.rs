@@ -239,8 +239,7 @@ async fn save_names_the_probations_of_other_services() -> Result<()> {
     }
 
     let save = format!("data save db --yes --to {}", fixture.dir().join("db.tar").display());
-    let warning =
-        "web is on probation, so its release is rolled back if it keeps crashing without db";
+    let warning = "web is on probation, and may be rolled back if it keeps crashing without db";
     let output = expect_exit(&fixture, &[], 0, &save, (0, warning)).await?;
     assert!(!output.contains("db is on probation"), "{output}");
     Ok(())

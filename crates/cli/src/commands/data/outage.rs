@@ -1,6 +1,6 @@
 //! Tells the user what the stop of a service costs: visitors' requests, or a client's probation.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::{
     Client, Step,
@@ -27,10 +27,10 @@ pub(super) fn warn_of_probations(status: &v1::StatusResponse, stopped: &[String]
         let name = &service.service;
         let is_running =
             service.probation.as_ref().is_some_and(|it| it.state == Probation::RUNNING);
-        let others = join(stopped.iter().filter(|it| *it != name));
+        let others = join(BTreeSet::from_iter(stopped.iter().filter(|it| *it != name)));
         if is_running && !others.is_empty() {
             warn(&format!(
-                "{name} is on probation, so its release is rolled back if it keeps crashing without {others}. \
+                "{name} is on probation, and may be rolled back if it keeps crashing without {others}. \
                  To wait for the probation's end: `deployinator watch {name} --until stable`"
             ));
         }

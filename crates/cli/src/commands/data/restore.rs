@@ -71,7 +71,8 @@ pub(super) async fn run(context: &mut Context, args: &RestoreData) -> Result<u8,
             format!("this stops {subject}, for a restart with {content}; the old data is kept")
         }
     };
-    announce(context, args.common.yes, target.service_names(), &effect).await?;
+    let stopped = if target.stands_by { &[] } else { target.service_names() };
+    announce(context, args.common.yes, stopped, &effect).await?;
 
     let kept = replace_folders(context, &target, archive).await?;
     if let Err(failure) = resume_waiting_push(context, &target).await {
