@@ -158,9 +158,12 @@ fn production_settings(root: &Path, module: &str) -> Option<String> {
 
 /// Whether `DEBUG` is true, or has that default. A value that it is compared with does not count.
 fn may_turn_on_debug(settings: &str) -> bool {
-    let values = settings.lines().filter_map(|line| line.strip_prefix("DEBUG ="));
-    let mut defaults = values.filter_map(|value| value.split("==").next());
-    defaults.any(|default| default.to_lowercase().contains("true"))
+    let mut values =
+        settings.lines().filter_map(|line| line.strip_prefix("DEBUG")?.trim().strip_prefix('='));
+    values.any(|value| {
+        let end = ["#", "==", "!=", " in "].iter().filter_map(|it| value.find(it)).min();
+        value[..end.unwrap_or(value.len())].to_lowercase().contains("true")
+    })
 }
 
 fn module_file(module: &str) -> String {

@@ -126,7 +126,8 @@ impl Project {
             }
         }
         // It would also run without the key, but a project may have it for another purpose.
-        if project.migrate.is_none() && !project.is_image() && root.join("bin/migrate").exists() {
+        let is_folder = matches!(project.artifact, Artifact::Folder);
+        if project.migrate.is_none() && is_folder && root.join("bin/migrate").exists() {
             project.migrate = Some(argv("bin/migrate"));
             project.notes.push(
                 "bin/migrate runs once for each release. If it is not your database's migration, set `migrate = [\"true\"]`"

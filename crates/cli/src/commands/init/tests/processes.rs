@@ -206,7 +206,9 @@ fn project_with_sqlite_learns_where_to_keep_it() {
 #[test]
 fn django_in_debug_mode_gets_a_note() {
     for (line, is_on) in [
-        ("DEBUG = True", true),
+        ("DEBUG=True", true),
+        ("DEBUG = False  # True locally", false),
+        ("DEBUG = getenv('DEBUG', 'False').lower() in ('true', '1')", false),
         ("DEBUG = envbool('DEBUG', 'True')", true),
         ("DEBUG = getenv('DEBUG', 'true') == 'true'", true),
         ("DEBUG = getenv('DEBUG') == 'True'", false),
