@@ -269,7 +269,7 @@ pub fn key_change_warning(
         return None;
     }
     Some(format!(
-        "keeps the files that {service} wrote to folders that were only writable in {}. With container = {{}}, {service} \
+        "keeps the files that {service} wrote in a former persistent folder in {}. With container = {{}}, {service} \
          does not see them, and loses new ones at each start. To keep new files, list the folder under persistent",
         Data::of(state, service).retained_dir()?.display()
     ))
