@@ -19,6 +19,8 @@ use super::{
 
 pub(super) const WEB: &str = "web";
 
+const MIGRATE_NOTE: &str = "bin/migrate runs once for each release, even without the key migrate. If it is not your database's migration, rename it, or add /bin/migrate to .deployinatorignore";
+
 /// The form in which a project is pushed.
 #[derive(Debug, Default)]
 pub(super) enum Artifact {
@@ -125,14 +127,10 @@ impl Project {
                     .push("replace bin/serve with the command that starts your application".into());
             }
         }
-        // It would also run without the key, but a project may have it for another purpose.
+        // A project may have a program of this name for another purpose.
         let is_folder = matches!(project.artifact, Artifact::Folder);
         if project.migrate.is_none() && is_folder && root.join("bin/migrate").exists() {
-            project.migrate = Some(argv("bin/migrate"));
-            project.notes.push(
-                "bin/migrate runs once for each release. If it is not your database's migration, set `migrate = [\"true\"]`"
-                    .into(),
-            );
+            project.notes.push(MIGRATE_NOTE.into());
         }
         if project.kind.is_empty() {
             project.kind = "this folder".into();

@@ -228,10 +228,9 @@ fn uv_project_without_a_build_system_exports_its_packages() {
 
 #[test]
 fn existing_migration_program_is_named() {
-    assert_output(
-        &[("bin/migrate", "")],
-        &["\nmigrate = [\"bin/migrate\"]", "migrate = [\"true\"]"],
-    );
+    let note = "bin/migrate runs once";
+    assert_output(&[("bin/migrate", "")], &[note]);
+    assert!(!output(&[("bin/migrate", ""), IMAGE]).contains(note));
 }
 
 #[test]
