@@ -46,6 +46,15 @@ deployinator run api -- touch storage/entry
 rm -r .config
 mv earlier .config
 "#;
+const TWO_APPLICATIONS: &str = r#"
+for name in api blog; do
+  deployinator setup h1 --service $name
+  mkdir $name
+  printf 'version = 1\n[service.%s]\ncommand = ["sleep", "9999"]\npersistent = ["storage"]\n' $name > $name/deployinator.toml
+  deployinator policy set soak=100ms --service $name --yes
+  deployinator push ./$name --wait
+done
+"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sqlite_site_fails_no_request_with_the_printed_hold() -> Result<()> {
@@ -98,19 +107,22 @@ async fn backup_has_the_service_of_a_colleagues_new_host() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn service_that_was_removed_after_the_backup_stays_removed() -> Result<()> {
-    run_scenario(3, async |user: &mut Workstation| {
+    run_scenario(2, async |user: &mut Workstation| {
         // A rebuild installs packages.
         let _internet = Internet::start(user, 0).await?;
         user.setup("h1 --service web", 0).await?;
-        user.run_script(COLLEAGUE, 0).await?;
+        user.run_script(TWO_APPLICATIONS, 0).await?;
         user.cli("cluster backup --folder first --secrets --yes", 0).await?;
         user.run_script("mv first/* backup", 0).await?;
+        user.cli_over_ssh("remove blog --yes", 0).await?;
         user.cli_over_ssh("remove api --delete-data --yes", 0).await?;
         user.hosts[0].power_off();
-        user.hosts[1].power_off();
 
-        let output = user.cli_over_ssh("recover h3 --lost h1 h2 --from backup --yes", 0).await?;
-        assert_contains(&output, &["api was removed", "now run `deployinator recover "])?;
+        let output = user.cli_over_ssh("recover h2 --lost h1 --from backup --yes", 0).await?;
+        assert_contains(
+            &output,
+            &["api was removed", "blog was removed", "now run `deployinator recover "],
+        )?;
         user.cli("status --check", 0).await?;
         user.cli("cluster backup --folder second --secrets --yes", 0).await.map(drop)
     })
