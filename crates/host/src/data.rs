@@ -240,7 +240,19 @@ impl<'a> Data<'a> {
             return Ok(());
         }
         let files = databases::find(mirror, &[PathBuf::new()], usize::MAX);
-        let entries: BTreeSet<_> = files.iter().filter_map(|file| file.iter().next()).collect();
+        let entries = files.iter().filter_map(|file| file.iter().next()).map(Path::new);
+        self.move_databases(mirror, &entries.collect())
+    }
+
+    /// Rescues a writable folder that is about to be replaced, if it has a database.
+    pub(crate) fn preserve_folder(&self, mirror: &Path, folder: &Path) -> io::Result<()> {
+        if databases::find(mirror, &[folder.to_owned()], usize::MAX).is_empty() {
+            return Ok(());
+        }
+        self.move_databases(mirror, &[folder].into())
+    }
+
+    fn move_databases(&self, mirror: &Path, entries: &BTreeSet<&Path>) -> io::Result<()> {
         if entries.is_empty() {
             return Ok(());
         }
@@ -255,8 +267,9 @@ impl<'a> Data<'a> {
         Folders::create_parents(&destination)?;
         // The files may be readable by all, because the mirror kept other applications out.
         fs::DirBuilder::new().mode(0o700).create(&destination)?;
-        let moved =
-            entries.iter().try_for_each(|it| move_data(&mirror.join(it), &destination.join(it)));
+        let moved = entries
+            .iter()
+            .try_for_each(|it| move_data(&mirror.join(it), &destination.join(flat_name(it))));
         // Each further attempt would leave another empty folder.
         moved.inspect_err(|_| drop(fs::remove_dir(&destination)))
     }

@@ -148,6 +148,8 @@ impl Folders<'_> {
             let moved = self.retain_existing(&path, folder, &release.id, definition);
             if !is_usable {
                 moved?;
+                // After a change of the service's `user`, the folder is the former account's.
+                self.data().preserve_folder(&mirror, folder)?;
                 let location = self.place_writable(&path, folder, &release.id, definition)?;
                 if !location.exists() {
                     self.create_service_folder(&location, |draft| {

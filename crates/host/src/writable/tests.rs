@@ -239,6 +239,33 @@ fn a_database_in_a_writable_folder_outlives_its_release() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn a_database_in_a_writable_folder_outlives_a_change_of_user() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: it needs root");
+    }
+    let fixture = Fixture::new();
+    let service = &"web".parse().unwrap();
+    let release = fixture.release("one", &["var/settings"], "['var/db', 'log']", "[]");
+    let mirror = fixture.mirror("web", &release).unwrap();
+    for file in ["var/db/shop.db", "log/today"] {
+        fs::write(mirror.join(file), "rows").unwrap();
+    }
+
+    let account = Some(&Account { user: "shop".into(), uid: 61001, gid: 61001 });
+    let definition = Definition::of(&release, service, &BTreeSet::new()).unwrap();
+    let folders = Folders { state: fixture.dir.path(), service, account, image: None };
+    folders.mirror(&release, &fixture.root("one"), &definition).unwrap();
+
+    assert_eq!(mirror.join("var/db").metadata().unwrap().uid(), 61001);
+    assert!(mirror.join("var/settings").exists());
+    let kept = Data::of(fixture.dir.path(), service).retained_dir().expect("nothing is kept");
+    let kept = kept.join("one/databases-1");
+    assert_eq!(fs::read_to_string(kept.join("var+db/shop.db")).unwrap(), "rows");
+    assert_eq!(fs::read_dir(&kept).unwrap().count(), 1, "only data is kept");
+}
+
+#[test]
 fn a_rollback_moves_a_writable_folder_out_of_its_mirror() {
     let fixture = Fixture::new();
     let one = fixture.release("one", &["app.rb"], "['storage']", "[]");
