@@ -50,11 +50,15 @@ pub enum RemovalError {
 }
 
 /// Removes a service that is not in `settings`. Returns a description of each folder that is kept.
+///
+/// `needed_now` lists the releases that the fleet needs on this host. It is called after the stop,
+/// during which another service may have staged one of this service's releases.
 pub async fn remove(
     settings: &Settings,
     store: &HostStore,
     service: &ServiceName,
     assigned: &AssignedRemoval,
+    needed_now: impl FnOnce() -> BTreeSet<ReleaseId>,
 ) -> Result<Vec<String>, RemovalError> {
     let state = &settings.agent.state_dir;
     let dir = ledger::service_dir(state, service);
@@ -69,7 +73,8 @@ pub async fn remove(
     }
     delete(&state.join(current_link::FOLDER).join(service.as_str()))?;
     delete(&secrets::file_of(state, service))?;
-    store.discard(blocking(|| unshared_releases(settings, service, &ledger, assigned))?).await?;
+    let unshared = blocking(|| unshared_releases(settings, service, &ledger, assigned))?;
+    store.discard(&unshared - &needed_now()).await?;
     blocking(|| {
         delete(&dir)?;
         Images::of(state, service).remove().map_err(RemovalError::Copies)?;

@@ -42,7 +42,12 @@ impl Services {
         let state = if is_configured {
             RemovalState::Failed { reason: "it is in the host's configuration".to_owned() }
         } else {
-            match host::removal::remove(&settings, &self.context.store, service, &assigned).await {
+            let needed_now = || {
+                let assignment = self.assignments.borrow();
+                assignment.removals.get(service).unwrap_or(&assigned).keep.clone()
+            };
+            let store = &self.context.store;
+            match host::removal::remove(&settings, store, service, &assigned, needed_now).await {
                 Ok(kept) => RemovalState::Done { kept },
                 Err(error) => RemovalState::Failed { reason: Chain(&error).to_string() },
             }
