@@ -55,6 +55,18 @@ for name in api blog; do
   deployinator push ./$name --wait
 done
 "#;
+const PAUSED_ROLLOUT: &str = r#"
+deployinator setup h1 --service api
+mkdir api
+printf 'version = 1\n[service.api]\ncommand = ["sleep", "9999"]\n' > api/deployinator.toml
+deployinator policy set soak=100ms --service api --yes
+deployinator push ./api --wait
+deployinator freeze --reason review
+touch api/second
+deployinator push ./api
+deployinator pause api --reason review
+deployinator thaw
+"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sqlite_site_fails_no_request_with_the_printed_hold() -> Result<()> {
@@ -101,6 +113,31 @@ async fn backup_has_the_service_of_a_colleagues_new_host() -> Result<()> {
             &user.run_script(read, 0).await?,
             &["release-", "made-up-value", "api/storage/entry"],
         )
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_fails_while_a_removed_service_is_back() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
+        let _internet = Internet::start(user, 0).await?;
+        user.setup("h1 --service web", 0).await?;
+        user.run_script(PAUSED_ROLLOUT, 0).await?;
+        user.cli("cluster backup --folder first --secrets --yes", 0).await?;
+        user.run_script("mv first/* backup", 0).await?;
+        user.cli("abort api", 0).await?;
+        user.cli("watch api", 1).await?;
+        user.cli_over_ssh("remove api --yes", 0).await?;
+        user.hosts[0].power_off();
+
+        let recover = "recover h2 --lost h1 --from backup --yes";
+        let output = user.cli_over_ssh(recover, 1).await?;
+        assert_contains(&output, &["`deployinator abort api`", "`deployinator remove api`"])?;
+        user.cli("abort api", 0).await?;
+        user.cli_over_ssh("remove api --yes", 0).await?;
+        user.cli_over_ssh(recover, 0).await?;
+        user.cli("status --check", 0).await?;
+        user.cli("cluster backup --folder second --secrets --yes", 0).await.map(drop)
     })
     .await
 }

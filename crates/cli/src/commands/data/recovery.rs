@@ -89,10 +89,9 @@ pub(crate) async fn run(
     let mut recovery =
         Recovery { context, session, backup, host, by, timeout: timeout.max(TIMEOUT) };
 
-    recovery.repeat_removals().await?;
+    let mut failures = recovery.repeat_removals().await?;
     let services = recovery.services().await?;
     let mut blocked = Vec::new();
-    let mut failures = Vec::new();
     for name in &services {
         recovery.drain(name).await?;
     }
@@ -149,8 +148,10 @@ pub(crate) async fn run(
 
 impl Recovery<'_> {
     /// The backup's state brings back the services that were removed after it. They would count as
-    /// down, and their missing data would fail every later backup.
-    async fn repeat_removals(&self) -> Result<(), Failure> {
+    /// down, and their missing data would fail every later backup. Returns the refusals, which must
+    /// not keep the other services down.
+    async fn repeat_removals(&self) -> Result<Vec<Failure>, Failure> {
+        let mut failures = Vec::new();
         let client = &self.context.client;
         let status = client.status(None).await?;
         for name in recover::removed_services(self.session, self.backup)? {
@@ -161,13 +162,16 @@ impl Recovery<'_> {
                     by: Some(by.into()),
                     ..RemoveServiceRequest::default()
                 };
-                // This must not keep the other services down. The summary names what is left.
                 if let Err(error) = client.operate(Operation::RemoveService(request)).await {
-                    warn(&format!("cannot remove {name} again: {}", Failure::from(error).text));
+                    let cause = Failure::from(error).text;
+                    failures.push(Failure::failed(
+                        format!("the backup has brought back the removed service {name}: {cause}"),
+                        &format!("end any open rollout with `deployinator abort {name}`, and remove it again: `deployinator remove {name}`"),
+                    ));
                 }
             }
         }
-        Ok(())
+        Ok(failures)
     }
 
     /// The host's services, in the order of their start: a database has data, and no site.
