@@ -187,5 +187,5 @@ resource "terraform_data" "launch_hook_warning" {
 resource "terraform_data" "single_host_warning" {
   count = var.size == 1 ? 1 : 0
 
-  input = "Warning: ${var.name} has one host. If it is lost, its replacement starts without the fleet's secrets, policies and history, and reports no problem. Set size = 3, or keep copies of the secrets and run `deployinator cluster backup` daily."
+  input = "Warning: ${var.name} has one host. If it is lost, its replacement starts without the fleet's secrets, policies and history. Set size = 3, or keep copies of the secrets and run `deployinator cluster backup` daily."
 }

@@ -217,6 +217,8 @@ impl Notice {
     pub const SITE_EXPIRED: &str = "turns visitors away";
     /// The prefix of a notice about a front host that has never had a certificate for a domain.
     pub const NO_CERTIFICATE: &str = "has no certificate for";
+    /// The prefix of a notice about a host that began a cluster after the loss of all other hosts.
+    pub const EMPTY_CLUSTER: &str = "has started an empty cluster";
 
     /// Whether this notice makes `status --check` fail.
     #[must_use]
@@ -234,6 +236,7 @@ impl Notice {
             Self::RENEWAL_DUE,
             Self::SITE_EXPIRED,
             Self::NO_CERTIFICATE,
+            Self::EMPTY_CLUSTER,
         ];
         prefixes.iter().any(|prefix| self.text.starts_with(prefix))
     }

@@ -8,6 +8,7 @@ mod discovery;
 mod idle;
 mod keys;
 mod lifecycle_hooks;
+mod lost_hosts;
 mod profiles;
 mod proxies;
 mod registrations;

@@ -16,7 +16,7 @@ pub enum Action {
     DescribeTargetHealth,
     RegisterTargets,
     DeregisterTargets,
-    /// Reads an Auto Scaling group's health check type and size.
+    /// Reads an Auto Scaling group's health check type, size and age.
     DescribeAutoScalingGroups,
     /// Finds the termination hook.
     DescribeLifecycleHooks,

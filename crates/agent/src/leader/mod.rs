@@ -8,6 +8,7 @@ mod announcement;
 pub(crate) mod former_bans;
 pub(crate) mod gates;
 mod jobs;
+pub(crate) mod lost_cluster;
 mod release_channels;
 mod replicas;
 mod target_sweep;
@@ -72,6 +73,15 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
         let sweep = context.adapters.balancer_groups().map(|groups| {
             tasks.repeat(target_sweep::Sweep::new(link.clone(), leadership.clone(), groups))
         });
+        let lost_cluster = context.adapters.lifecycle(&context.settings).map(|cloud| {
+            tasks.repeat(lost_cluster::LostCluster {
+                link: link.clone(),
+                leadership: leadership.clone(),
+                inventory: inventory.clone(),
+                cloud,
+                has_answer: false,
+            })
+        });
         tokio::select! {
             () = stop.cancelled() => return,
             _ = behind.wait_for(Option::is_some) => (),
@@ -80,6 +90,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
             () = tasks.repeat(voters::Voters::new(link.clone(), inventory.clone(), leadership.clone())) => (),
             () = tasks.repeat(replicas::Replicas::new(link.clone(), leadership.clone())) => (),
             Some(()) = OptionFuture::from(sweep) => (),
+            Some(()) = OptionFuture::from(lost_cluster) => (),
             () = tasks.repeat(Announcement { context: context.clone(), link: link.clone() }) => (),
             () = tasks.repeat(gates::WindowRefresh { link: link.clone(), leadership: leadership.clone() }) => (),
             () = tasks.run("alarms".into(), |_| gates::alarms::run(&context, &link)) => (),

@@ -1,4 +1,4 @@
-//! The notices of a cluster that has adopted services after the loss of its log.
+//! The notices of a cluster that began after the loss of its log.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +8,32 @@ use model::{
     fleet::{Fleet, MigrationState, since},
     secrets::list,
 };
+
+use crate::{cluster::leadership::LeaderView, leader::lost_cluster};
+
+/// Names the services that no host was left to adopt from.
+pub(super) fn undeployed_notice(
+    fleet: &Fleet,
+    view: &LeaderView,
+    only: Option<&ServiceName>,
+) -> Option<Notice> {
+    let (host, mut names) = lost_cluster::undeployed(fleet).filter(|_| view.replaces_cluster)?;
+    names.retain(|name| only.is_none_or(|only| only == *name));
+    let mut text = format!(
+        "{} in an older Auto Scaling group, and has no release of {}. If the group had a fleet, \
+         its secrets, policies and history were lost with its hosts. ",
+        Notice::EMPTY_CLUSTER,
+        list(&names)
+    );
+    if !fleet.has_history() {
+        text.push_str(
+            "If you have a cluster backup, restore it first: \
+             `deployinator cluster recover --from FILE --lost HOST --reason WHY --dry-run`. ",
+        );
+    }
+    text.push_str("Set the secrets and the policy, and push: `deployinator push RELEASE --wait`");
+    (!names.is_empty()).then(|| Notice { hosts: vec![host.to_string()], text })
+}
 
 /// Tells the operator what was lost with the log. An adopted service is listed until its first
 /// rollout.

@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use aws_smithy_query::QueryWriter;
+use aws_smithy_types::{DateTime, date_time::Format};
 use aws_smithy_xml::decode::{Document, XmlDecodeError, try_data};
 use httpclient::Client;
 use ports::{Fault, FaultKind, fault::Chain};
@@ -138,6 +139,17 @@ impl ScalingGroup {
         Ok(self.description().await?.get("DesiredCapacity").and_then(|size| size.parse().ok()))
     }
 
+    /// When the group was created, in seconds since 1970.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub async fn created(&self) -> Result<Option<u64>, Fault> {
+        let description = self.description().await?;
+        let Some(text) = description.get("CreatedTime") else { return Ok(None) };
+        let time = DateTime::from_str(text, Format::DateTimeWithOffset).ok();
+        Ok(time.and_then(|time| u64::try_from(time.secs()).ok()))
+    }
+
     async fn description(&self) -> Result<BTreeMap<String, String>, Fault> {
         let parameters =
             [("AutoScalingGroupNames.member.1", self.name.as_str()), ("IncludeInstances", "false")];
@@ -204,7 +216,7 @@ impl ScalingGroup {
             Action::DescribeLifecycleHooks => "list the lifecycle hooks",
             Action::RecordLifecycleActionHeartbeat => "extend the termination hook",
             Action::CompleteLifecycleAction => "complete the lifecycle hook",
-            _ => "describe the health checks",
+            _ => "read the settings",
         };
         error.into_fault(action, format!("{attempted} of Auto Scaling group {}", self.name))
     }

@@ -47,6 +47,8 @@ pub(crate) struct LeaderState {
     /// When each lost host last tried to enrol.
     pub(crate) returned: BTreeMap<HostId, Timestamp>,
     pub(crate) lagging: BTreeSet<HostId>,
+    /// Whether the cloud shows that this cluster began after the loss of all earlier hosts.
+    pub(crate) replaces_cluster: bool,
 }
 
 /// The details of a channel's content that the fleet does not record.
@@ -74,6 +76,7 @@ impl LeaderState {
             expired,
             returned: BTreeMap::new(),
             lagging: BTreeSet::new(),
+            replaces_cluster: false,
         }
     }
 }
@@ -97,6 +100,7 @@ pub(crate) struct LeaderView {
     pub(crate) returned: BTreeMap<HostId, Duration>,
     /// The reachable members whose log stays behind.
     pub(crate) lagging: BTreeSet<HostId>,
+    pub(crate) replaces_cluster: bool,
 }
 
 impl Leadership {
@@ -198,6 +202,7 @@ impl Leadership {
             expired,
             returned,
             lagging,
+            replaces_cluster,
         } = inner.as_mut()?;
         let holds = sightings.time_holds(holds, now);
         let hosts = reports
@@ -217,6 +222,7 @@ impl Leadership {
             expired: expired.clone(),
             returned: returned.iter().map(|(host, at)| (host.clone(), now.since(*at))).collect(),
             lagging: lagging.clone(),
+            replaces_cluster: *replaces_cluster,
         })
     }
 

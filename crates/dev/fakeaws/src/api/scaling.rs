@@ -8,6 +8,7 @@ use crate::{
     cloud::{Cloud, HookAnswer},
     query::Params,
     shared::Shared,
+    time,
 };
 
 pub(super) const NAMESPACE: &str = "http://autoscaling.amazonaws.com/doc/2011-01-01/";
@@ -56,6 +57,7 @@ fn groups(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     Ok(Reply::query(NAMESPACE, "DescribeAutoScalingGroups", |xml| {
         xml.list("AutoScalingGroups", "member", found, |xml, group| {
             xml.leaf("AutoScalingGroupName", &group.name);
+            xml.leaf("CreatedTime", time::iso(cloud.started_at - group.options.age));
             xml.leaf("DesiredCapacity", cloud.member_count(&group.name));
             xml.leaf("HealthCheckType", if group.options.checks_balancer { "ELB" } else { "EC2" });
             xml.list("Tags", "member", [&group.name], |xml, name| {

@@ -23,6 +23,9 @@ pub struct ScalingOptions {
     pub before_hooks: Duration,
     /// Whether the health check type is ELB.
     pub checks_balancer: bool,
+    /// How long before the start of this server the group was created.
+    #[serde(rename = "age_ms", with = "millis")]
+    pub age: Duration,
 }
 
 /// A lifecycle hook of the transition `autoscaling:EC2_INSTANCE_TERMINATING`.

@@ -1,0 +1,78 @@
+//! Notices that this cluster has taken the place of one that was lost with all its hosts.
+//!
+//! The new hosts have no trace of the old cluster, so their services look as if they had never been
+//! deployed. Only the cloud can tell: their group is much older than the host that began this
+//! cluster.
+
+use std::{sync::Arc, time::Duration};
+
+use model::{HostId, ServiceName, fleet::Fleet};
+use ports::{Fault, Inventory, Lifecycle, fault::Chain};
+use tokio::time::sleep;
+use tracing::info;
+
+use crate::{
+    cluster::{leadership::Leadership, link::Link},
+    tasks::Periodic,
+};
+
+/// A new group may replace instances that fail to boot, or wait for capacity.
+const GROUP_START: Duration = Duration::from_secs(3600);
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+/// The host that began the cluster, and those of its services that still wait for a first push.
+pub(crate) fn undeployed(fleet: &Fleet) -> Option<(&HostId, Vec<&ServiceName>)> {
+    let (founder, record) = fleet.hosts.iter().min_by_key(|(_, host)| host.enrolled)?;
+    let mut names = Vec::new();
+    for (name, service) in fleet.listed_services() {
+        let has_release = service.last_completed().is_some() || !service.rollouts().is_empty();
+        if record.services.contains_key(name)
+            && !name.is_system()
+            && !has_release
+            && service.stopped().is_none()
+        {
+            names.push(name);
+        }
+    }
+    (record.departed.is_none() && !names.is_empty()).then_some((founder, names))
+}
+
+/// The leader's task that asks the cloud, once in a term, and only while a first push is missing.
+pub(super) struct LostCluster {
+    pub(super) link: Link,
+    pub(super) leadership: Leadership,
+    pub(super) inventory: Arc<dyn Inventory>,
+    pub(super) cloud: Arc<dyn Lifecycle>,
+    pub(super) has_answer: bool,
+}
+
+impl LostCluster {
+    /// `None` if the inventory does not list the host yet.
+    async fn is_replacement(&self, host: &HostId) -> Result<Option<bool>, Fault> {
+        let listed = self.inventory.list().await?;
+        let Some(listed) = listed.iter().find(|it| it.host == *host) else { return Ok(None) };
+        let Some(created) = self.cloud.group_created().await? else { return Ok(Some(false)) };
+        Ok(Some(listed.launched > created + GROUP_START.as_secs()))
+    }
+}
+
+impl Periodic for LostCluster {
+    const NAME: &'static str = "age of the group";
+    const INTERVAL: Duration = Duration::from_millis(500);
+
+    async fn run_once(&mut self) -> Result<(), String> {
+        let fleet = self.link.node().state().borrow().clone();
+        let Some((founder, _)) = undeployed(&fleet).filter(|_| !self.has_answer) else {
+            return Ok(());
+        };
+        let answer = self.is_replacement(founder).await;
+        if let Ok(Some(is_replacement)) = answer {
+            self.leadership.update(|state| state.replaces_cluster = is_replacement);
+            self.has_answer = true;
+            info!(is_replacement, "compared the first host's age with its group's");
+        } else {
+            sleep(RETRY_PAUSE).await;
+        }
+        answer.map(drop).map_err(|fault| Chain(&fault).to_string())
+    }
+}

@@ -1,0 +1,51 @@
+//! An Auto Scaling group replaces all its hosts at once, so that the new ones have no cluster.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use demo::{
+    cloud::{Cloud, fast_group_options},
+    releases::Recipe,
+};
+use fakeaws::ScalingOptions;
+use tests::{TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
+
+use super::scaling::add_to_scaling_group;
+
+const NOTICE: &str = "has started an empty cluster in an older Auto Scaling group";
+
+/// Starts one host, in a group that was created `age` before it.
+async fn start_in_group(age: Duration) -> Result<(Cloud, TestFleet)> {
+    let cloud = Cloud::start(&fast_group_options()).await?;
+    let mut fixture = TestFleet::in_cloud(1, &cloud, "").await?;
+    let options = ScalingOptions { age, ..ScalingOptions::default() };
+    add_to_scaling_group(&cloud, &fixture.fleet.agents[0].host, &options).await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.wait_until_formed().await?;
+    Ok((cloud, fixture))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_fails_from_the_loss_of_the_only_host_until_a_push() -> Result<()> {
+    let (_cloud, fixture) = start_in_group(Duration::from_secs(86_400)).await?;
+    wait_for_output(&fixture, "status", NOTICE).await?;
+    let output = expect_exit(&fixture, &[], 0, "status --check", (1, NOTICE)).await?;
+    assert!(output.contains("deployinator cluster recover --from"), "{output}");
+    expect_exit(&fixture, &[], 0, "status web --check", (1, NOTICE)).await?;
+
+    fixture.serve(&Recipe::good("release-1")).await?;
+    let output = run_ok(&fixture, &[0], "status --check").await?;
+    assert!(!output.contains(NOTICE), "{output}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_passes_before_the_first_push_to_a_new_group() -> Result<()> {
+    let (_cloud, fixture) = start_in_group(Duration::from_secs(600)).await?;
+    poll_until("the leader has compared the ages", async || {
+        let log = std::fs::read_to_string(&fixture.fleet.agents[0].log).ok()?;
+        log.contains("compared the first host's age with its group's").then_some(())
+    })
+    .await?;
+    expect_exit(&fixture, &[], 0, "status --check", (0, "not deployed yet")).await.map(drop)
+}
