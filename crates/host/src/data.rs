@@ -9,7 +9,7 @@ use std::{
     collections::BTreeSet,
     fs::{self, DirEntry},
     io,
-    os::unix::fs::DirBuilderExt as _,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
 };
 
@@ -249,7 +249,13 @@ impl<'a> Data<'a> {
         if databases::find(mirror, &[folder.to_owned()], usize::MAX).is_empty() {
             return Ok(());
         }
-        self.move_databases(mirror, &[folder].into())
+        if self.move_databases(mirror, &[folder].into()).is_ok() {
+            return Ok(());
+        }
+        // The data directory may be on another disk. The mirror's removal finds the database again.
+        let path = mirror.join(folder);
+        let inode = path.symlink_metadata()?.ino();
+        move_data(&path, &mirror.join(format!("{RESERVED}former-{inode}-{}", flat_name(folder))))
     }
 
     fn move_databases(&self, mirror: &Path, entries: &BTreeSet<&Path>) -> io::Result<()> {

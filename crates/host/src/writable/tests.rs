@@ -263,6 +263,16 @@ fn a_database_in_a_writable_folder_outlives_a_change_of_user() {
     let kept = kept.join("one/databases-1");
     assert_eq!(fs::read_to_string(kept.join("var+db/shop.db")).unwrap(), "rows");
     assert_eq!(fs::read_dir(&kept).unwrap().count(), 1, "only data is kept");
+
+    // A file in the way makes the move fail, as another disk does.
+    fs::write(mirror.join("var/db/shop.db"), "later rows").unwrap();
+    remove_tree(kept.parent().unwrap()).unwrap();
+    fs::write(kept.parent().unwrap(), "").unwrap();
+    let account = Some(&Account { user: "store".into(), uid: 61002, gid: 61002 });
+    Folders { account, ..folders }.mirror(&release, &fixture.root("one"), &definition).unwrap();
+    assert_eq!(mirror.join("var/db").metadata().unwrap().uid(), 61002);
+    let found = crate::checks::databases::find(&mirror, &[PathBuf::new()], usize::MAX);
+    assert_eq!(fs::read_to_string(mirror.join(&found[0])).unwrap(), "later rows");
 }
 
 #[test]
