@@ -131,6 +131,8 @@ async fn recovery_fails_while_a_removed_service_is_back() -> Result<()> {
         user.hosts[0].power_off();
 
         let recover = "recover h2 --lost h1 --from backup --yes";
+        let output = user.cli_over_ssh(&format!("{recover} --dry-run"), 1).await?;
+        assert_contains(&output, &["the backup has an open rollout of api"])?;
         let output = user.cli_over_ssh(recover, 1).await?;
         assert_contains(&output, &["`deployinator abort api`", "`deployinator remove api`"])?;
         user.cli("abort api", 0).await?;

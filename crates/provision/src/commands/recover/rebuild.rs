@@ -118,17 +118,23 @@ pub(super) async fn prepare(
             }
         }
     }
-    for name in saved.iter().flat_map(|saved| saved.current_services()) {
-        if restored.record.current_services().all(|current| current != name) {
-            plan.notes.push(format!("{name} was removed, so its data is not restored"));
-            stay_down.remove(name);
-        }
-    }
     // Only a folder has releases to start.
     stay_down.retain(|name| {
         let service = state.services.get(name).filter(|_| args.folder.is_some());
         service.is_some_and(|it| it.last_completed().is_some() && it.stopped().is_none())
     });
+    for name in saved.iter().flat_map(|saved| saved.current_services()) {
+        if restored.record.current_services().all(|current| current != name) {
+            plan.notes.push(format!("{name} was removed, so its data is not restored"));
+            stay_down.remove(name);
+            if state.services.get(name).is_some_and(|it| it.active().is_some()) {
+                plan.notes.push(format!(
+                    "the backup has an open rollout of {name}, so you must remove it again"
+                ));
+                stay_down.insert(name.clone());
+            }
+        }
+    }
     let is_newer = |name: &&ServiceName| saved.is_some() && !state.services.contains_key(*name);
     for name in restored.record.current_services().filter(is_newer) {
         plan.notes.push(format!("{name} is newer than the backup, so it has no release to start"));
