@@ -293,7 +293,8 @@ async fn persistent_data_delays_termination_until_it_is_gone() -> Result<()> {
     wait_for_output(&fixture, "status", &advice).await?;
     assert_delays_termination(&cloud, &old).await?;
     let archive = fixture.dir().join("web.tar");
-    run_ok(&fixture, &[0], &format!("{advice} {} --yes", archive.display())).await?;
+    let saved = run_ok(&fixture, &[0], &format!("{advice} {} --yes", archive.display())).await?;
+    assert!(saved.contains("is being terminated") && !saved.contains("hosts admit"), "{saved}");
     assert!(String::from_utf8_lossy(&fs::read(archive)?).contains("pixels"));
 
     fs::remove_file(photo)?;

@@ -6,7 +6,7 @@ use api::{
     Client, Operation,
     v1::{self, HostPhase, ServiceStatus, StatusResponse},
 };
-use model::{HostId, ServiceName, advice::RemoveHost, fleet::Operator};
+use model::{HostId, ServiceName, advice::RemoveHost, fleet::Operator, termination::Initiator};
 use provision::{join, local::LocalState};
 use tokio::time::{Instant, sleep};
 
@@ -287,6 +287,8 @@ impl Location {
             let is_staged = own.zip(completed).is_some_and(|(own, it)| own.staged.contains(&it.id));
             if service.is_some_and(|it| it.stopped.is_some()) {
                 warn(&format!("{name} stays stopped until `deployinator start {name}`"));
+            } else if drain.is_some_and(|by| Initiator::from_name(&by.name).is_some()) {
+                warn(&format!("{host} is being terminated, so {name} does not start there again"));
             } else if drain.is_some_and(|by| {
                 self.drained.contains(&name.to_string()) || by.name != Operator::DATA_TRANSFER
             }) {
