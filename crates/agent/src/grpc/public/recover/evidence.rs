@@ -116,8 +116,9 @@ pub(super) fn check_lost(
     let non_voters: BTreeSet<&str> = lost.difference(&silent).copied().collect();
     if !non_voters.is_empty() {
         let text = format!("cannot rebuild {cluster}: {} did not vote in it", names(&non_voters));
+        let unreachable = if silent.is_empty() { "none".to_owned() } else { names(&silent) };
         let hint = &format!(
-            "name only voters; `{}` removes other hosts once there is a majority again",
+            "name only its unreachable voters ({unreachable}); `{}` removes other lost hosts once there is a majority again",
             RemoveHost::ANY
         );
         return Err(refusal::rejected(text, Some(hint)));
