@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::Result;
 use demo::{
     cloud::{Cloud, fast_group_options},
-    releases::Recipe,
+    releases::{Defect, Recipe},
 };
-use fakeaws::ScalingOptions;
-use tests::{TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
+use fakeaws::{ScalingOptions, TerminationHook};
+use tests::{TestFleet, expect_exit, policy, poll_until, run_ok, wait_for_output};
 
 use super::scaling::add_to_scaling_group;
 
@@ -33,6 +33,11 @@ async fn check_fails_from_the_loss_of_the_only_host_until_a_push() -> Result<()>
     assert!(output.contains("deployinator cluster recover --from"), "{output}");
     expect_exit(&fixture, &[], 0, "status web --check", (1, NOTICE)).await?;
 
+    let broken = fixture.release(&Recipe { bad: Some(Defect::Exit), ..Recipe::good("broken") })?;
+    let push = fixture.push(&broken, policy()).await?;
+    assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 1);
+    expect_exit(&fixture, &[], 0, "status --check", (1, NOTICE)).await?;
+
     fixture.serve(&Recipe::good("release-1")).await?;
     let output = run_ok(&fixture, &[0], "status --check").await?;
     assert!(!output.contains(NOTICE), "{output}");
@@ -40,11 +45,41 @@ async fn check_fails_from_the_loss_of_the_only_host_until_a_push() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn check_still_fails_after_the_first_host_is_replaced() -> Result<()> {
+    let age = Duration::from_secs(86_400);
+    let (cloud, mut fixture) = start_in_group(age).await?;
+    let hook = TerminationHook { name: "deployinator".into(), timeout: age, notifies: None };
+    let options = ScalingOptions { age, hooks: vec![hook], ..ScalingOptions::default() };
+    let second = fixture.fleet.add()?;
+    cloud.launch(&fixture.fleet.agents[second]).await?;
+    add_to_scaling_group(&cloud, &fixture.fleet.agents[second].host, &options).await?;
+    fixture.fleet.start(second)?;
+    let host = fixture.fleet.agents[second].host.clone();
+    wait_for_output(&fixture, "cluster show", &host).await?;
+
+    cloud.control.scale_in(&fixture.fleet.agents[0].host).await?;
+    let expected = format!("{host}: {NOTICE}");
+    poll_until("the second host reports the loss", async || {
+        expect_exit(&fixture, &[], second, "status --check", (1, &expected)).await.ok()
+    })
+    .await
+    .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_passes_once_the_unused_service_is_stopped() -> Result<()> {
+    let (_cloud, fixture) = start_in_group(Duration::from_secs(86_400)).await?;
+    wait_for_output(&fixture, "status", "`deployinator stop SERVICE --reason WHY`").await?;
+    run_ok(&fixture, &[0], "stop web --reason unused --yes").await?;
+    run_ok(&fixture, &[0], "status --check").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn check_passes_before_the_first_push_to_a_new_group() -> Result<()> {
     let (_cloud, fixture) = start_in_group(Duration::from_secs(600)).await?;
     poll_until("the leader has compared the ages", async || {
         let log = std::fs::read_to_string(&fixture.fleet.agents[0].log).ok()?;
-        log.contains("compared the first host's age with its group's").then_some(())
+        log.contains("compared the cluster's age with its group's").then_some(())
     })
     .await?;
     expect_exit(&fixture, &[], 0, "status --check", (0, "not deployed yet")).await.map(drop)

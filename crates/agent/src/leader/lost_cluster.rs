@@ -1,8 +1,7 @@
 //! Notices that this cluster has taken the place of one that was lost with all its hosts.
 //!
 //! The new hosts have no trace of the old cluster, so their services look as if they had never been
-//! deployed. Only the cloud can tell: their group is much older than the host that began this
-//! cluster.
+//! deployed. Only the cloud can tell: their group is much older than this cluster and its hosts.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,23 +17,24 @@ use crate::{
 
 /// A new group may replace instances that fail to boot, or wait for capacity.
 const GROUP_START: Duration = Duration::from_secs(3600);
-const RETRY_PAUSE: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// The host that began the cluster, and those of its services that still wait for a first push.
+/// The fleet's longest-serving host, and the services that may have lost their release.
 pub(crate) fn undeployed(fleet: &Fleet) -> Option<(&HostId, Vec<&ServiceName>)> {
-    let (founder, record) = fleet.hosts.iter().min_by_key(|(_, host)| host.enrolled)?;
+    let (oldest, record) = fleet.present().min_by_key(|(_, host)| host.enrolled)?;
+    let is_founder = fleet.hosts.values().all(|host| host.enrolled >= record.enrolled);
+    let services = || fleet.listed_services().filter(|(name, _)| !name.is_system());
+    let is_empty = services().all(|(_, service)| service.last_completed().is_none());
+
     let mut names = Vec::new();
-    for (name, service) in fleet.listed_services() {
-        let has_release = service.last_completed().is_some() || !service.rollouts().is_empty();
-        if record.services.contains_key(name)
-            && !name.is_system()
-            && !has_release
-            && service.stopped().is_none()
-        {
+    for (name, service) in services() {
+        // In a fleet that is in use, a service that came with a later host is simply new.
+        let may_be_lost = is_empty || (is_founder && record.services.contains_key(name));
+        if may_be_lost && service.last_completed().is_none() && service.stopped().is_none() {
             names.push(name);
         }
     }
-    (record.departed.is_none() && !names.is_empty()).then_some((founder, names))
+    (!names.is_empty()).then_some((oldest, names))
 }
 
 /// The leader's task that asks the cloud, once in a term, and only while a first push is missing.
@@ -48,11 +48,13 @@ pub(super) struct LostCluster {
 
 impl LostCluster {
     /// `None` if the inventory does not list the host yet.
-    async fn is_replacement(&self, host: &HostId) -> Result<Option<bool>, Fault> {
+    async fn is_replacement(&self, fleet: &Fleet, host: &HostId) -> Result<Option<bool>, Fault> {
         let listed = self.inventory.list().await?;
         let Some(listed) = listed.iter().find(|it| it.host == *host) else { return Ok(None) };
         let Some(created) = self.cloud.group_created().await? else { return Ok(Some(false)) };
-        Ok(Some(listed.launched > created + GROUP_START.as_secs()))
+        // The group's first hosts may form their cluster late, or be replaced after they formed it.
+        let formed = fleet.events.front().map_or(u64::MAX, |event| event.at.0 / 1000);
+        Ok(Some(listed.launched.min(formed) > created + GROUP_START.as_secs()))
     }
 }
 
@@ -62,14 +64,14 @@ impl Periodic for LostCluster {
 
     async fn run_once(&mut self) -> Result<(), String> {
         let fleet = self.link.node().state().borrow().clone();
-        let Some((founder, _)) = undeployed(&fleet).filter(|_| !self.has_answer) else {
+        let Some((oldest, _)) = undeployed(&fleet).filter(|_| !self.has_answer) else {
             return Ok(());
         };
-        let answer = self.is_replacement(founder).await;
+        let answer = self.is_replacement(&fleet, oldest).await;
         if let Ok(Some(is_replacement)) = answer {
             self.leadership.update(|state| state.replaces_cluster = is_replacement);
             self.has_answer = true;
-            info!(is_replacement, "compared the first host's age with its group's");
+            info!(is_replacement, "compared the cluster's age with its group's");
         } else {
             sleep(RETRY_PAUSE).await;
         }

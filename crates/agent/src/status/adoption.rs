@@ -28,10 +28,13 @@ pub(super) fn undeployed_notice(
     if !fleet.has_history() {
         text.push_str(
             "If you have a cluster backup, restore it first: \
-             `deployinator cluster recover --from FILE --lost HOST --reason WHY --dry-run`. ",
+             `deployinator cluster recover --from FILE --lost OLD_HOST --reason WHY --dry-run`. ",
         );
     }
-    text.push_str("Set the secrets and the policy, and push: `deployinator push RELEASE --wait`");
+    text.push_str(
+        "Set the secrets and the policy, and push: `deployinator push RELEASE --wait`. \
+         If you do not need a service, stop it: `deployinator stop SERVICE --reason WHY`",
+    );
     (!names.is_empty()).then(|| Notice { hosts: vec![host.to_string()], text })
 }
 
