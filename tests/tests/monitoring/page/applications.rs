@@ -134,7 +134,9 @@ impl Site {
             assert_eq!(running.iter().map(|it| &it.commit).collect::<Vec<_>>(), [commit]);
             let release = &running[0].release;
             assert!(has_line(&details, &[host, release]), "{details}");
-            self.browser.wait_for_text(&format!("#host-{host}"), release).await?;
+            // The page names a push by its commit, and has the release's id in a tooltip.
+            let tooltip = format!("$('#host-{host} .release').title");
+            self.browser.wait_until(&format!("{tooltip}.startsWith('{release}')")).await?;
             self.browser.wait_for_text(&format!("#host-{host}"), commit).await?;
             self.browser.wait_for_text(&format!("#host-{host}"), "In service").await?;
         }
