@@ -239,10 +239,10 @@ impl Section {
     }
 
     fn markdown(&self) -> String {
-        let mut page = format!(
-            "\n### {}\n\n| figure | result | samples |\n|---|---|---|\n",
-            self.part.title()
-        );
+        let mut page = format!("\n### {}\n", self.part.title());
+        if !self.figures.is_empty() {
+            page.push_str("\n| figure | result | samples |\n|---|---|---|\n");
+        }
         for Figure { what, value, target, met, samples, .. } in &self.figures {
             let verdict = if *met == Some(true) { "met" } else { "**missed**" };
             let target =
