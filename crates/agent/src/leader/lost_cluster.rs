@@ -5,37 +5,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use model::{HostId, ServiceName, fleet::Fleet};
+use model::{HostId, fleet::Fleet};
 use ports::{Fault, Inventory, Lifecycle, fault::Chain};
 use tokio::time::sleep;
 use tracing::info;
 
 use crate::{
     cluster::{leadership::Leadership, link::Link},
+    status::adoption::undeployed,
     tasks::Periodic,
 };
 
 /// A new group may replace instances that fail to boot, or wait for capacity.
 const GROUP_START: Duration = Duration::from_secs(3600);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-
-/// The fleet's longest-serving host, and the services that may have lost their release.
-pub(crate) fn undeployed(fleet: &Fleet) -> Option<(&HostId, Vec<&ServiceName>)> {
-    let (oldest, record) = fleet.present().min_by_key(|(_, host)| host.enrolled)?;
-    let is_founder = fleet.hosts.values().all(|host| host.enrolled >= record.enrolled);
-    let services = || fleet.listed_services().filter(|(name, _)| !name.is_system());
-    let is_empty = services().all(|(_, service)| service.last_completed().is_none());
-
-    let mut names = Vec::new();
-    for (name, service) in services() {
-        // In a fleet that is in use, a service that came with a later host is simply new.
-        let may_be_lost = is_empty || (is_founder && record.services.contains_key(name));
-        if may_be_lost && service.last_completed().is_none() && service.stopped().is_none() {
-            names.push(name);
-        }
-    }
-    (!names.is_empty()).then_some((oldest, names))
-}
 
 /// The leader's task that asks the cloud, once in a term, and only while a first push is missing.
 pub(super) struct LostCluster {

@@ -8,7 +8,7 @@ mod announcement;
 pub(crate) mod former_bans;
 pub(crate) mod gates;
 mod jobs;
-pub(crate) mod lost_cluster;
+mod lost_cluster;
 mod release_channels;
 mod replicas;
 mod target_sweep;
