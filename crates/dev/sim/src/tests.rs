@@ -141,6 +141,11 @@ fn operator_finishes_a_rollback_of_a_service_that_cannot_run_twice() {
 }
 
 #[test]
+fn urgent_rollback_ends_the_soak_of_a_host_whose_slot_was_broken() {
+    assert_passes("--gates --fast --probation --data --replay 1701067454 --items 6,26,32,33,44,48");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

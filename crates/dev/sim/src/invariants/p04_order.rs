@@ -89,8 +89,10 @@ pub(crate) fn check_change_end(
     let has_served =
         |soak| in_service_since.is_some_and(|in_service_since| in_service_since + soak <= world.at);
     // The soak that a release defines reaches the host with its grant. Once an operator has broken
-    // the slot, or the log is lost, only the policy's soak applies.
-    let has_lost_slot = overrides.had_slot_broken(instance) && has_served(ms(shortest) * 9 / 10);
+    // the slot, or the log is lost, only the policy's soak applies. An urgent rollback shortens it.
+    let has_lost_slot = overrides.had_slot_broken(instance)
+        && (has_served(ms(shortest) * 9 / 10)
+            || (has_served(0) && soaks.has_urgent_successor(world, instance, fence)));
     let has_lost_grant = world.recoveries.interrupted.contains(&fence)
         && has_served(ms(shortest.min(ledger.policy.soak)) * 9 / 10);
     if !has_served(soak)

@@ -69,6 +69,21 @@ impl Soaks {
                 || world.exempts(Exception::UrgentSoak, exemption == SoakExemption::Urgent));
         if is_skipped { Duration::ZERO } else { policy_soak }
     }
+
+    /// Whether the host has a later grant that skips the soak, because its rollback is urgent.
+    pub(crate) fn has_urgent_successor(
+        &self,
+        world: &World,
+        instance: Instance,
+        fence: Fence,
+    ) -> bool {
+        !world.scenario.service(instance.service).has_target_group
+            && self.0.iter().any(|(&(service, host, granted), &exemption)| {
+                (service, host) == (instance.service, instance.host)
+                    && granted > fence
+                    && exemption == SoakExemption::Urgent
+            })
+    }
 }
 
 /// Whether `after_canary = "together"` applies to a change that has just been granted.
