@@ -142,12 +142,9 @@ impl ScalingGroup {
     /// When the group was created, in seconds since 1970.
     ///
     /// # Errors
-    /// The request failed.
-    pub async fn created(&self) -> Result<Option<u64>, Fault> {
-        let description = self.description().await?;
-        let Some(text) = description.get("CreatedTime") else { return Ok(None) };
-        let time = DateTime::from_str(text, Format::DateTimeWithOffset).ok();
-        Ok(time.and_then(|time| u64::try_from(time.secs()).ok()))
+    /// The request failed, or the answer has no valid time.
+    pub async fn created(&self) -> Result<u64, Fault> {
+        creation_time(&self.description().await?)
     }
 
     async fn description(&self) -> Result<BTreeMap<String, String>, Fault> {
@@ -306,4 +303,30 @@ fn members(xml: &str, list: &str) -> Result<Vec<BTreeMap<String, String>>, XmlDe
         }
     }
     Ok(members)
+}
+
+fn creation_time(group: &BTreeMap<String, String>) -> Result<u64, Fault> {
+    let text = group.get("CreatedTime").map_or("", String::as_str);
+    let time = DateTime::from_str(text, Format::DateTimeWithOffset).ok();
+    time.and_then(|time| u64::try_from(time.secs()).ok()).ok_or_else(|| {
+        let message = format!("its CreatedTime is {text:?}, which is not a time");
+        Fault::new(FaultKind::Transient, "read the age of the Auto Scaling group", message)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_or_invalid_creation_time_is_a_fault() {
+        let read = |text: &str| creation_time(&[("CreatedTime".into(), text.into())].into()).ok();
+        for text in
+            ["1970-01-02T00:00:01Z", "1970-01-02T00:00:01.382Z", "1970-01-02T01:00:01+01:00"]
+        {
+            assert_eq!(read(text), Some(86_401), "{text}");
+        }
+        assert_eq!(read("yesterday"), None);
+        assert!(creation_time(&BTreeMap::new()).is_err());
+    }
 }

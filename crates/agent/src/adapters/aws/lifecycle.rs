@@ -37,7 +37,7 @@ impl Lifecycle for Aws {
             return Ok(None);
         }
         let Some(group) = self.session.scaling_group().await? else { return Ok(None) };
-        group.created().await
+        group.created().await.map(Some)
     }
 
     async fn termination_hook(&self) -> Result<Option<Box<dyn lifecycle::Hook>>, Fault> {
