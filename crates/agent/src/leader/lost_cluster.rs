@@ -12,7 +12,6 @@ use tracing::info;
 
 use crate::{
     cluster::{leadership::Leadership, link::Link},
-    status::adoption::undeployed,
     tasks::Periodic,
 };
 
@@ -46,10 +45,11 @@ impl Periodic for LostCluster {
     const INTERVAL: Duration = Duration::from_millis(500);
 
     async fn run_once(&mut self) -> Result<(), String> {
-        let fleet = self.link.node().state().borrow().clone();
-        let Some((oldest, _)) = undeployed(&fleet).filter(|_| !self.has_answer) else {
+        if self.has_answer {
             return Ok(());
-        };
+        }
+        let fleet = self.link.node().state().borrow().clone();
+        let Some((oldest, _)) = fleet.possibly_lost_services() else { return Ok(()) };
         let answer = self.is_replacement(&fleet, oldest).await;
         if let Ok(Some(is_replacement)) = answer {
             self.leadership.update(|state| state.replaces_cluster = is_replacement);

@@ -4,30 +4,12 @@ use std::collections::BTreeSet;
 
 use api::v1::Notice;
 use model::{
-    HostId, ServiceName,
+    ServiceName,
     fleet::{Fleet, MigrationState, since},
     secrets::list,
 };
 
 use crate::cluster::leadership::LeaderView;
-
-/// The fleet's longest-serving host, and the services that may have lost their release.
-pub(crate) fn undeployed(fleet: &Fleet) -> Option<(&HostId, Vec<&ServiceName>)> {
-    let (oldest, record) = fleet.present().min_by_key(|(_, host)| host.enrolled)?;
-    let is_founder = fleet.hosts.values().all(|host| host.enrolled >= record.enrolled);
-    let services = || fleet.listed_services().filter(|(name, _)| !name.is_system());
-    let is_empty = services().all(|(_, service)| service.last_completed().is_none());
-
-    let mut names = Vec::new();
-    for (name, service) in services() {
-        // In a fleet that is in use, a service that came with a later host is simply new.
-        let may_be_lost = is_empty || (is_founder && record.services.contains_key(name));
-        if may_be_lost && service.last_completed().is_none() && service.stopped().is_none() {
-            names.push(name);
-        }
-    }
-    (!names.is_empty()).then_some((oldest, names))
-}
 
 /// Names the services that no host was left to adopt from.
 pub(super) fn undeployed_notice(
@@ -35,7 +17,10 @@ pub(super) fn undeployed_notice(
     view: &LeaderView,
     only: Option<&ServiceName>,
 ) -> Option<Notice> {
-    let (host, mut names) = undeployed(fleet).filter(|_| view.replaces_cluster)?;
+    if !view.replaces_cluster {
+        return None;
+    }
+    let (host, mut names) = fleet.possibly_lost_services()?;
     names.retain(|name| only.is_none_or(|only| only == *name));
     let mut text = format!(
         "{} in an older Auto Scaling group, and has no release of {}. If the group had a fleet, \

@@ -144,6 +144,28 @@ impl Fleet {
         self.services.values().any(|service| !service.rollouts().is_empty())
             || self.predecessors.iter().any(|predecessor| predecessor.last != Revision::default())
     }
+
+    /// The longest-serving host, and the services whose release is lost if this cluster has
+    /// replaced another one. `None` if there is no such service.
+    #[must_use]
+    pub fn possibly_lost_services(&self) -> Option<(&HostId, Vec<&ServiceName>)> {
+        let services = || self.listed_services().filter(|(name, _)| !name.is_system());
+        let mut names: Vec<&ServiceName> = services()
+            .filter(|(_, service)| service.last_completed().is_none())
+            .filter(|(_, service)| service.stopped().is_none())
+            .map(|(name, _)| name)
+            .collect();
+        if names.is_empty() {
+            return None;
+        }
+        let (oldest, record) = self.present().min_by_key(|(_, host)| host.enrolled)?;
+        if services().any(|(_, service)| service.last_completed().is_some()) {
+            // In a fleet that is in use, a service that came with a later host is simply new.
+            let is_founder = self.hosts.values().all(|host| host.enrolled >= record.enrolled);
+            names.retain(|name| is_founder && record.services.contains_key(*name));
+        }
+        (!names.is_empty()).then_some((oldest, names))
+    }
 }
 
 impl ServiceContext<'_> {
