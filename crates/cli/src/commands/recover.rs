@@ -37,7 +37,7 @@ pub(super) async fn run(context: &mut Context, args: RecoverFleet) -> Result<u8,
     details.iter().for_each(|line| session.progress(line));
     if options.ssh.dry_run {
         let names = join(&plan.stay_down);
-        let text = format!("the real run would bring the rest back, but fail to start {names}");
+        let text = format!("the real run would bring the rest back, but fail for {names}");
         let next = "the plan and the warnings above say why";
         return Err(unchanged(Failure::failed(text, next)));
     }
