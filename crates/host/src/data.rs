@@ -255,7 +255,10 @@ impl<'a> Data<'a> {
         // The data directory may be on another disk. The mirror's removal finds the database again.
         let path = mirror.join(folder);
         let inode = path.symlink_metadata()?.ino();
-        move_data(&path, &mirror.join(format!("{RESERVED}former-{inode}-{}", flat_name(folder))))
+        let former = mirror.join(format!("{RESERVED}former-{inode}-{}", flat_name(folder)));
+        move_data(&path, &former)?;
+        tracing::warn!("{} has a database, and is kept as {}", path.display(), former.display());
+        Ok(())
     }
 
     fn move_databases(&self, mirror: &Path, entries: &BTreeSet<&Path>) -> io::Result<()> {
