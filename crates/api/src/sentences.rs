@@ -219,6 +219,8 @@ impl Notice {
     pub const NO_CERTIFICATE: &str = "has no certificate for";
     /// The prefix of a notice about a host that began a cluster after the loss of all other hosts.
     pub const EMPTY_CLUSTER: &str = "has started an empty cluster";
+    /// The prefix of a notice about a host whose termination will lose data.
+    pub const LAST_COPY: &str = "is being terminated, and has the last copy";
 
     /// Whether this notice makes `status --check` fail.
     #[must_use]
@@ -237,6 +239,7 @@ impl Notice {
             Self::SITE_EXPIRED,
             Self::NO_CERTIFICATE,
             Self::EMPTY_CLUSTER,
+            Self::LAST_COPY,
         ];
         prefixes.iter().any(|prefix| self.text.starts_with(prefix))
     }

@@ -10,7 +10,7 @@ use demo::{
     releases::Recipe,
 };
 use fakeaws::{LaunchHook, LifecycleState, ScalingOptions, TerminationHook};
-use tests::{TestFleet, policy, poll_until, query_release, run_ok, wait_for_output};
+use tests::{TestFleet, expect_exit, policy, poll_until, query_release, run_ok, wait_for_output};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
@@ -291,6 +291,7 @@ async fn persistent_data_delays_termination_until_it_is_gone() -> Result<()> {
     cloud.control.scale_in(&old).await?;
     let advice = format!("data save web --host {old} --to");
     wait_for_output(&fixture, "status", &advice).await?;
+    expect_exit(&fixture, &[], 0, "status --check", (1, &advice)).await?;
     assert_delays_termination(&cloud, &old).await?;
     let archive = fixture.dir().join("web.tar");
     let saved = run_ok(&fixture, &[0], &format!("{advice} {} --yes", archive.display())).await?;

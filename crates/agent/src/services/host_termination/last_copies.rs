@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api::v1::{CheckRequest, SecretHost};
+use api::v1::{CheckRequest, Notice, SecretHost};
 use config::{Definition, Settings};
 use futures_util::future::BoxFuture;
 use host::data::{Data, has_more_than_placeholders};
@@ -269,10 +269,6 @@ fn remedies(copies: &[LastCopy]) -> Vec<String> {
 /// The sentence that `status` prints after the host's name.
 fn notice(copies: &[LastCopy]) -> Option<String> {
     (!copies.is_empty()).then(|| {
-        format!(
-            "is being terminated, and has the last copy of {}; {}",
-            names(copies),
-            remedies(copies).join("; ")
-        )
+        format!("{} of {}; {}", Notice::LAST_COPY, names(copies), remedies(copies).join("; "))
     })
 }
