@@ -7,7 +7,7 @@ use demo::{
     cloud::{Cloud, fast_group_options},
     releases::{Defect, Recipe},
 };
-use fakeaws::{ScalingOptions, TerminationHook};
+use fakeaws::{Fault, FaultKind, ScalingOptions, TerminationHook};
 use tests::{TestFleet, expect_exit, policy, poll_until, run_ok, wait_for_output};
 
 use super::scaling::add_to_scaling_group;
@@ -20,6 +20,9 @@ async fn start_in_group(age: Duration) -> Result<(Cloud, TestFleet)> {
     let mut fixture = TestFleet::in_cloud(1, &cloud, "").await?;
     let options = ScalingOptions { age, ..ScalingOptions::default() };
     add_to_scaling_group(&cloud, &fixture.fleet.agents[0].host, &options).await?;
+    // The leader then learns the group's age only after the first status was requested.
+    let slow = Fault::new("autoscaling:DescribeAutoScalingGroups", FaultKind::Slow { ms: 1000 });
+    cloud.control.add_fault(&slow).await?;
     fixture.fleet.start_all()?;
     fixture.fleet.wait_until_formed().await?;
     Ok((cloud, fixture))
@@ -28,7 +31,6 @@ async fn start_in_group(age: Duration) -> Result<(Cloud, TestFleet)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn check_fails_from_the_loss_of_the_only_host_until_a_push() -> Result<()> {
     let (_cloud, fixture) = start_in_group(Duration::from_secs(86_400)).await?;
-    wait_for_output(&fixture, "status", NOTICE).await?;
     let output = expect_exit(&fixture, &[], 0, "status --check", (1, NOTICE)).await?;
     assert!(output.contains("deployinator cluster recover --from"), "{output}");
     expect_exit(&fixture, &[], 0, "status web --check", (1, NOTICE)).await?;

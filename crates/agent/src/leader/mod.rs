@@ -80,6 +80,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
                 inventory: inventory.clone(),
                 cloud,
                 has_answer: false,
+                retries: 0,
             })
         });
         tokio::select! {

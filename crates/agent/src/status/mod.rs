@@ -1,7 +1,7 @@
 //! Builds the fleet's status and the results of rollouts. The API, metrics and notifications share
 //! them, so they agree.
 
-pub(crate) mod adoption;
+mod adoption;
 mod advice;
 mod balancer_refusals;
 pub(crate) mod certificates;

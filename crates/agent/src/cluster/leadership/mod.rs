@@ -48,7 +48,8 @@ pub(crate) struct LeaderState {
     pub(crate) returned: BTreeMap<HostId, Timestamp>,
     pub(crate) lagging: BTreeSet<HostId>,
     /// Whether the cloud shows that this cluster began after the loss of all earlier hosts.
-    pub(crate) replaces_cluster: bool,
+    /// `None` until the leader has asked.
+    pub(crate) replaces_cluster: Option<bool>,
 }
 
 /// The details of a channel's content that the fleet does not record.
@@ -76,7 +77,7 @@ impl LeaderState {
             expired,
             returned: BTreeMap::new(),
             lagging: BTreeSet::new(),
-            replaces_cluster: false,
+            replaces_cluster: None,
         }
     }
 }
@@ -222,7 +223,7 @@ impl Leadership {
             expired: expired.clone(),
             returned: returned.iter().map(|(host, at)| (host.clone(), now.since(*at))).collect(),
             lagging: lagging.clone(),
-            replaces_cluster: *replaces_cluster,
+            replaces_cluster: *replaces_cluster == Some(true),
         })
     }
 

@@ -14,7 +14,7 @@ use super::{
     },
     dispatch::{Dispatcher, Incoming},
     forming_status,
-    readiness::wait_for_first_level,
+    readiness::{replaces_cluster, wait_for_first_level},
     routing::{Client, Streamed},
 };
 use crate::{
@@ -35,8 +35,11 @@ impl Dispatcher {
         let scope = Scope { only: only.as_ref(), is_brief: incoming.message.brief };
         let forward =
             async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
-        self.route(&incoming, forward, async |membership, source| {
+        self.route(&incoming, forward, async |membership, mut source| {
             wait_for_first_level(&membership.link).await;
+            if let Source::Leader(view) = &mut source {
+                view.replaces_cluster = replaces_cluster(self.context(), &membership.link).await;
+            }
             if membership.link.node().state().borrow().hosts.is_empty()
                 && !membership.link.has_replica()
                 && let Ok(fleet) = local_view(self.context(), &membership)

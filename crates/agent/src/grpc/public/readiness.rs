@@ -1,15 +1,21 @@
-//! Refuses mutations that some agents of the fleet are not ready for.
+//! Delays or refuses calls that a new leader, or some agents of the fleet, are not ready for.
+
+use std::time::Duration;
 
 use api::{Call, refusal, v1};
 use model::{advice::RemoveHost, fleet::Mutation};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::dispatch::Dispatcher;
-use crate::{cluster::link::Link, trust::keys::awaits_bans};
+use crate::{cluster::link::Link, context::Context, trust::keys::awaits_bans};
 
 /// How long to wait for the fleet level to rise. A new cluster raises it once its voters have
 /// enrolled.
-const LEVEL_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
+const LEVEL_WAIT: Duration = Duration::from_secs(2);
+/// How long a status waits for the cloud. An agent that forwards the call waits longer.
+const CLOUD_WAIT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Lets the leader of a new cluster raise its level. A client that saw the level from before would
 /// tell its user to upgrade the agents.
@@ -17,6 +23,26 @@ pub(super) async fn wait_for_first_level(link: &Link) {
     if link.is_leader() {
         let mut state = link.node().state();
         let _ = tokio::time::timeout(LEVEL_WAIT, state.wait_for(|fleet| !awaits_bans(fleet))).await;
+    }
+}
+
+/// Whether this cluster has replaced a lost one. Waits until a new leader has asked the cloud, or a
+/// script that polls `status --check` would take the first answer for success.
+pub(super) async fn replaces_cluster(context: &Context, link: &Link) -> bool {
+    if context.adapters.lifecycle(&context.settings).is_none() {
+        return false;
+    }
+    let deadline = Instant::now() + CLOUD_WAIT;
+    loop {
+        if let Some(answer) = context.leadership.update(|state| state.replaces_cluster).flatten() {
+            return answer;
+        }
+        let fleet = link.node().state().borrow().clone();
+        let is_needed = fleet.hosts.is_empty() || fleet.possibly_lost_services().is_some();
+        if !is_needed || Instant::now() >= deadline {
+            return false;
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
