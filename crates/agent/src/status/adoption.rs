@@ -23,7 +23,7 @@ pub(super) fn undeployed_notice(
     let (host, mut names) = fleet.possibly_lost_services()?;
     names.retain(|name| only.is_none_or(|only| only == *name));
     let mut text = format!(
-        "{} in an older Auto Scaling group, and has no release of {}. If the group had a fleet, \
+        "{} in an older Auto Scaling group, and nobody has deployed {} since. If the group had a fleet, \
          its secrets, policies and history were lost with its hosts. ",
         Notice::EMPTY_CLUSTER,
         list(&names)
@@ -34,9 +34,15 @@ pub(super) fn undeployed_notice(
              `deployinator cluster recover --from FILE --lost OLD_HOST --reason WHY --dry-run`. ",
         );
     }
+    text.push_str("Set the secrets and the policy, and push: `deployinator push RELEASE --wait`. ");
+    if names.iter().any(|name| fleet.services[*name].last_completed().is_some()) {
+        text.push_str(
+            "If a channel has deployed a service already, restart it instead: \
+             `deployinator restart SERVICE --wait`. ",
+        );
+    }
     text.push_str(
-        "Set the secrets and the policy, and push: `deployinator push RELEASE --wait`. \
-         If you do not need a service, stop it: `deployinator stop SERVICE --reason WHY`",
+        "If you do not need a service, stop it: `deployinator stop SERVICE --reason WHY`",
     );
     (!names.is_empty()).then(|| Notice { hosts: vec![host.to_string()], text })
 }

@@ -285,7 +285,7 @@ impl ChannelPoller {
             ResolvedContent::Unusable { reason } => Some(reason.clone()),
             ResolvedContent::Release { .. } => None,
         };
-        let by = Operator::new(format!("channel {channel}"), "");
+        let by = Operator::new(format!("{}{channel}", Operator::CHANNEL_PREFIX), "");
         let mutation =
             Mutation::Request { service: service.clone(), by, request: Request::Follow(reading) };
         let before = fleet_status(&self.context, &self.link).await.unwrap_or_default();

@@ -145,13 +145,13 @@ impl Fleet {
             || self.predecessors.iter().any(|predecessor| predecessor.last != Revision::default())
     }
 
-    /// The longest-serving host, and the services whose release is lost if this cluster has
+    /// The longest-serving host, and the services whose state is lost if this cluster has
     /// replaced another one. `None` if there is no such service.
     #[must_use]
     pub fn possibly_lost_services(&self) -> Option<(&HostId, Vec<&ServiceName>)> {
         let services = || self.listed_services().filter(|(name, _)| !name.is_system());
         let mut names: Vec<&ServiceName> = services()
-            .filter(|(_, service)| service.last_completed().is_none())
+            .filter(|(_, service)| !service.was_deployed_on_request())
             .filter(|(_, service)| service.stopped().is_none())
             .map(|(name, _)| name)
             .collect();
@@ -159,12 +159,25 @@ impl Fleet {
             return None;
         }
         let (oldest, record) = self.present().min_by_key(|(_, host)| host.enrolled)?;
-        if services().any(|(_, service)| service.last_completed().is_some()) {
+        if services().any(|(_, service)| service.was_deployed_on_request()) {
             // In a fleet that is in use, a service that came with a later host is simply new.
             let is_founder = self.hosts.values().all(|host| host.enrolled >= record.enrolled);
             names.retain(|name| is_founder && record.services.contains_key(*name));
         }
         (!names.is_empty()).then_some((oldest, names))
+    }
+}
+
+impl Service {
+    /// A new cluster deploys the release of a channel by itself, so that rollout does not show that
+    /// anyone has noticed a loss.
+    fn was_deployed_on_request(&self) -> bool {
+        let rollouts = self.rollouts();
+        let has_only_followed = rollouts.len() == 1
+            && rollouts.values().all(|rollout| {
+                rollout.before.is_none() && rollout.by.name.starts_with(Operator::CHANNEL_PREFIX)
+            });
+        self.last_completed().is_some() && !has_only_followed
     }
 }
 

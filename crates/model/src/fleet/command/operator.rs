@@ -37,6 +37,8 @@ impl Operator {
     /// The name under which such a drain stays after a recovery. Only an operator ends it, because
     /// the lost log may have moved the data.
     pub const LOST_TRANSFER: &str = "an interrupted data transfer";
+    /// The start of the name under which a release channel pushes.
+    pub const CHANNEL_PREFIX: &str = "channel ";
 
     /// An operator with an unverified name.
     #[must_use]
@@ -63,7 +65,8 @@ impl Operator {
             // An agent is trusted to act for its cloud provider or a channel. Any other name is
             // unverified.
             "agent"
-                if Initiator::from_operator(self).is_some() || claimed.starts_with("channel ") =>
+                if Initiator::from_operator(self).is_some()
+                    || claimed.starts_with(Self::CHANNEL_PREFIX) =>
             {
                 return claimed.clone();
             }
