@@ -166,7 +166,11 @@ impl Recovery<'_> {
                     let cause = Failure::from(error).text;
                     failures.push(Failure::failed(
                         format!("the backup has brought back the removed service {name}: {cause}"),
-                        &format!("end any open rollout with `deployinator abort {name}`, and remove it again: `deployinator remove {name}`"),
+                        &format!(
+                            "end any open rollout with `deployinator abort {name}`. If its contract is \
+                             pending, run {name} on a host until the contract has run. Then remove it \
+                             again: `deployinator remove {name}`"
+                        ),
                     ));
                 }
             }

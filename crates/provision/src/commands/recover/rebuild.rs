@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use api::{Exit, Failure};
-use model::{HostId, ServiceName, fleet::Fleet};
+use model::{
+    HostId, ServiceName,
+    fleet::{Fleet, Service},
+};
 
 use super::{
     Options, from_folder,
@@ -127,9 +130,9 @@ pub(super) async fn prepare(
         if restored.record.current_services().all(|current| current != name) {
             plan.notes.push(format!("{name} was removed, so its data is not restored"));
             stay_down.remove(name);
-            if state.services.get(name).is_some_and(|it| it.active().is_some()) {
+            if let Some(obstacle) = state.services.get(name).and_then(obstacle_to_removal) {
                 plan.notes.push(format!(
-                    "the backup has an open rollout of {name}, so you must remove it again"
+                    "the backup has {obstacle} of {name}, so you must remove it again"
                 ));
                 stay_down.insert(name.clone());
             }
@@ -189,6 +192,17 @@ fn services_without_files(session: &Session, edit: &Edit) -> Result<Vec<ServiceN
         }
     }
     Ok(names)
+}
+
+/// What keeps the recovery from removing a service again.
+fn obstacle_to_removal(service: &Service) -> Option<&'static str> {
+    if service.active().is_some() {
+        Some("an open rollout")
+    } else if service.contract().is_some() && !service.database().partners.is_empty() {
+        Some("a pending contract")
+    } else {
+        None
+    }
 }
 
 fn fail_with(obstacles: &[Failure]) -> Result<(), Failure> {
