@@ -16,7 +16,7 @@ use super::checkpoint::{Checkpoint, Holdings};
 use crate::{
     HostId, Incarnation, Release, ReleaseId, Revision, ServiceName,
     fleet::{
-        Edits, EventKind, Fleet, Operator, Safeguards, Service,
+        Edits, EventKind, Fleet, Operator, RolloutKind, Safeguards, Service,
         context::{EventWriter, ServiceContext},
         since,
     },
@@ -169,13 +169,16 @@ impl Fleet {
 }
 
 impl Service {
-    /// A new cluster deploys the release of a channel by itself, so that rollout does not show that
-    /// anyone has noticed a loss.
+    /// A cluster follows a channel by itself, so those rollouts do not show that anyone has noticed
+    /// a loss.
     fn was_deployed_on_request(&self) -> bool {
-        let rollouts = self.rollouts();
-        let has_only_followed = rollouts.len() == 1
-            && rollouts.values().all(|rollout| {
-                rollout.before.is_none() && rollout.by.name.starts_with(Operator::CHANNEL_PREFIX)
+        let rollouts = || self.rollouts().values();
+        let began_empty = rollouts().next().is_some_and(|first| first.before.is_none());
+        let has_only_followed = began_empty
+            && rollouts().all(|rollout| {
+                rollout.by.name.starts_with(Operator::CHANNEL_PREFIX)
+                    || rollout.by.name == Operator::PROBATION
+                    || matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. })
             });
         self.last_completed().is_some() && !has_only_followed
     }

@@ -37,6 +37,8 @@ impl Operator {
     /// The name under which such a drain stays after a recovery. Only an operator ends it, because
     /// the lost log may have moved the data.
     pub const LOST_TRANSFER: &str = "an interrupted data transfer";
+    /// The name under which a push is rolled back after it has failed its probation.
+    pub const PROBATION: &str = "the fleet";
     /// The start of the name under which a release channel pushes.
     pub const CHANNEL_PREFIX: &str = "channel ";
 

@@ -261,7 +261,7 @@ impl ServiceContext<'_> {
             self.switch_to(name, |context| context.check_not_stopped())??;
         }
 
-        let by = Operator::new("the fleet", format!("{push} failed its probation"));
+        let by = Operator::new(Operator::PROBATION, format!("{push} failed its probation"));
         match self.apply_request(&by, &Request::Revert(request), "")? {
             Reply::Accepted(_) => Ok(()),
             _ => Err(Refusal::NothingBefore),

@@ -197,19 +197,26 @@ fn unchanged_pointer_is_not_pushed_again_after_error_pages() {
 }
 
 #[test]
-fn a_channels_first_release_does_not_end_the_report_of_a_lost_cluster() {
+fn a_channels_releases_do_not_end_the_report_of_a_lost_cluster() {
     let mut fixture = Fixture::undeployed(1);
-    let content =
-        ResolvedContent::Release { release: release("a"), provenance: Provenance::default() };
-    let reading =
-        ChannelReading { channel: CHANNEL.into(), before: None, fingerprint: "a".into(), content };
-    let by = Operator::new(format!("channel {CHANNEL}"), "");
-    fixture.apply(Mutation::Request { service: web(), by, request: Request::Follow(reading) });
-    fixture.report_staged("a");
-    fixture.step(Step::EndStaging { rollout: fixture.active(), dropped: Vec::new() }).unwrap();
-    fixture.finish_rollout();
-    assert!(fixture.service().last_completed().is_some());
-    assert_eq!(fixture.fleet.possibly_lost_services(), Some((&h(1), vec![&web()])));
+    for name in ["a", "b"] {
+        let reading = ChannelReading {
+            channel: CHANNEL.into(),
+            before: fixture.last_fingerprint(),
+            fingerprint: name.into(),
+            content: ResolvedContent::Release {
+                release: release(name),
+                provenance: Provenance::default(),
+            },
+        };
+        let by = Operator::new(format!("channel {CHANNEL}"), "");
+        fixture.apply(Mutation::Request { service: web(), by, request: Request::Follow(reading) });
+        fixture.report_staged(name);
+        fixture.step(Step::EndStaging { rollout: fixture.active(), dropped: Vec::new() }).unwrap();
+        fixture.finish_rollout();
+        assert_eq!(fixture.service().last_completed().map(|last| &last.id), Some(&id(name)));
+        assert_eq!(fixture.fleet.possibly_lost_services(), Some((&h(1), vec![&web()])));
+    }
 
     assert!(matches!(fixture.submit(Request::Restart), Reply::Accepted(_)));
     assert_eq!(fixture.fleet.possibly_lost_services(), None);
