@@ -23,8 +23,8 @@ pub(super) fn undeployed_notice(
     let (host, mut names) = fleet.possibly_lost_services()?;
     names.retain(|name| only.is_none_or(|only| only == *name));
     let mut text = format!(
-        "{} in an older Auto Scaling group, and nobody has pushed or restarted {} since. If the group had a fleet, \
-         its secrets, policies and history were lost with its hosts. ",
+        "{} in an older Auto Scaling group, and has had no push or restart of {}. If the group had \
+         a fleet, its secrets, policies and history were lost with its hosts. ",
         Notice::EMPTY_CLUSTER,
         list(&names)
     );

@@ -169,8 +169,9 @@ impl Fleet {
 }
 
 impl Service {
-    /// A cluster follows a channel by itself, so those rollouts do not show that anyone has noticed
-    /// a loss.
+    /// Whether the service has a release, and has had a rollout that an operator requested. A
+    /// channel's rollouts and automatic rollbacks do not count, because they also follow an
+    /// unnoticed loss.
     fn was_deployed_on_request(&self) -> bool {
         let rollouts = || self.rollouts().values();
         let began_empty = rollouts().next().is_some_and(|first| first.before.is_none());

@@ -194,7 +194,7 @@ fn services_without_files(session: &Session, edit: &Edit) -> Result<Vec<ServiceN
     Ok(names)
 }
 
-/// What keeps the recovery from removing a service again.
+/// The reason why the recovery cannot remove the service again, if there is one.
 fn obstacle_to_removal(service: &Service) -> Option<&'static str> {
     if service.active().is_some() {
         Some("an open rollout")
