@@ -146,6 +146,13 @@ fn urgent_rollback_ends_the_soak_of_a_host_whose_slot_was_broken() {
 }
 
 #[test]
+fn probation_respects_the_downtime_of_a_queued_push() {
+    assert_passes(
+        "--recoveries --fast --probation --data --replay 1701070677 --items 0,3,10,16,36,40,41,42",
+    );
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

@@ -188,3 +188,5 @@ pub const ADDED_SECRETS: u32 = 8;
 pub const INHERITED_DOWNTIME: u32 = 8;
 /// A rollback from a named release replaces a rolling reboot, instead of joining it.
 pub const ROLLBACK_IN_REBOOT: u32 = 8;
+/// The downtime of a push that waited for a rollback also prevents a probation's rollback.
+pub const QUEUED_DOWNTIMES: u32 = 8;

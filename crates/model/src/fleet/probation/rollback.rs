@@ -176,11 +176,20 @@ impl View<'_> {
 
         let partners = service.database().partners.iter();
         let sharing = partners.filter_map(|name| Some(self.find_service(name)?.1)).chain([service]);
-        sharing.flat_map(|it| it.rollouts().values()).any(|rollout| {
-            Some(rollout.id) > since
-                && rollout.downtime.irreversible
-                && rollout.target.as_ref().is_none_or(|target| target.id != release.id)
-        })
+        for service in sharing {
+            for rollout in service.rollouts().values().filter(|it| it.downtime.irreversible) {
+                let target = rollout.target.as_ref().map(|target| &target.id);
+                // A queued push is older than the rollback that it waits for, but migrates later.
+                let migration = target.and_then(|target| service.migrations().get(target));
+                let has_migrated_since = self.level >= since::QUEUED_DOWNTIMES
+                    && migration
+                        .is_some_and(|migration| Some(RolloutId(migration.ended.0)) > since);
+                if target != Some(&release.id) && (Some(rollout.id) > since || has_migrated_since) {
+                    return true;
+                }
+            }
+        }
+        false
     }
 }
 

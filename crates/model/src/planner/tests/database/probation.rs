@@ -420,6 +420,20 @@ fn rollback_skips_replaced_releases_and_hosts_keep_its_target() {
 }
 
 #[test]
+fn downtime_of_a_push_that_waited_for_a_rollback_prevents_the_way_back() {
+    let mut fixture = Fixture::new();
+    fixture.submit(WEB, set_policy(|policy| policy.probation = Duration::from_secs(300)));
+    fixture.hanging_action = "h2 b";
+    fixture.submit(WEB, push(plain_release("b")));
+    fixture.harness.submit(&name(WEB), push_with(plain_release("m"), &[], true));
+    fixture.harness.submit(&name(WEB), ABORT);
+    fixture.hanging_action = "";
+    let actions = fixture.run();
+    assert!(actions.contains("h1 a") && actions.ends_with("bin/migrate, h1 m, h2 m"), "{actions}");
+    assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Downtime);
+}
+
+#[test]
 fn checks_cover_the_skipped_releases() {
     let mut fixture = with_probation(|_| ());
     fixture.submit(WEB, push_with(plain_release("m"), &[WORKER], true));
