@@ -153,6 +153,12 @@ fn probation_respects_the_downtime_of_a_queued_push() {
 }
 
 #[test]
+fn joint_push_drops_an_inherited_downtime_in_all_its_services() {
+    assert_passes("--advice --fast --replay 1701085899 --items 0,1,4,5,7,8");
+    assert_passes("--advice --fast --replay 1701087052 --items 0,1,2");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

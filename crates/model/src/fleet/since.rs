@@ -190,3 +190,5 @@ pub const INHERITED_DOWNTIME: u32 = 8;
 pub const ROLLBACK_IN_REBOOT: u32 = 8;
 /// The downtime of a push that waited for a rollback also prevents a probation's rollback.
 pub const QUEUED_DOWNTIMES: u32 = 8;
+/// A joint push cancels a needless downtime in all its services at once.
+pub const JOINT_DOWNTIME_REVIEWS: u32 = 8;

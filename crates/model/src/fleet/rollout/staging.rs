@@ -6,7 +6,7 @@ use crate::{
     HostId, ReleaseId, RolloutId,
     fleet::{
         Advance, Availability, EventKind, PartState, Refusal, Rejection, RolloutPhase,
-        context::ServiceContext,
+        context::ServiceContext, since,
     },
 };
 
@@ -92,6 +92,13 @@ impl ServiceContext<'_> {
         self.drop_silent_hosts(id, dropped);
 
         self.review_downtime(id);
+        if self.level >= since::JOINT_DOWNTIME_REVIEWS && !self.rollout(id)?.downtime.requested {
+            // The push's other services may have ended their staging before that migration ran.
+            let _ = self.for_joint(id, |context| {
+                context.review_downtime(id);
+                Ok(())
+            });
+        }
         let migrates = self.rollout(id)?.downtime.requested
             || target.is_some_and(|target| {
                 self.has_to_migrate(id, &target) || self.view().check_contracted(&target).is_err()

@@ -209,6 +209,20 @@ fn push_inherits_no_downtime_if_the_earlier_push_migrates_first() {
 }
 
 #[test]
+fn joint_push_stops_no_service_if_the_earlier_push_migrates_first() {
+    let mut fixture = Fixture::partners();
+    fixture.hanging_action = "h2 stops";
+    fixture.submit(WEB, push_with(plain_release("m1"), &[], true));
+    fixture.submit(WEB, push_with(plain_release("m2"), &[WORKER], false));
+    assert_eq!(fixture.phase(WORKER), "migrating");
+
+    fixture.hanging_action = "";
+    let actions = fixture.run();
+    assert_eq!(actions.matches("bin/migrate").count(), 2, "{actions}");
+    assert!(actions.contains("h3 m2") && !actions.contains("h3 stops"), "{actions}");
+}
+
+#[test]
 fn push_without_a_migration_inherits_no_downtime() {
     let mut fixture = Fixture::new();
     fixture.harness.submit(&name(WEB), push_with(plain_release("m1"), &[], true));
