@@ -159,6 +159,11 @@ fn joint_push_drops_an_inherited_downtime_in_all_its_services() {
 }
 
 #[test]
+fn outdated_slot_does_not_hide_a_stuck_host() {
+    assert_passes("--recoveries --fast --cron --replay 1701086739 --items 0,3,7,11,13,15,24");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

@@ -192,3 +192,5 @@ pub const ROLLBACK_IN_REBOOT: u32 = 8;
 pub const QUEUED_DOWNTIMES: u32 = 8;
 /// A joint push cancels a needless downtime in all its services at once.
 pub const JOINT_DOWNTIME_REVIEWS: u32 = 8;
+/// A host that is stuck after a lost log is recorded even if the log has an outdated slot for it.
+pub const OUTDATED_SLOTS: u32 = 8;

@@ -82,7 +82,11 @@ impl Fleet {
                 context.record_saved_release(host, service_holdings);
                 context.keep_unfit_host_drained(host, service_holdings);
                 if let Some(reason) = &service_holdings.stuck_reason {
-                    context.record_stuck_without_slot(host, reason);
+                    if context.level >= since::OUTDATED_SLOTS {
+                        context.record_stuck(host, reason);
+                    } else {
+                        context.record_stuck_without_slot(host, reason);
+                    }
                 }
             }
         }

@@ -255,11 +255,17 @@ impl ServiceContext<'_> {
         host: &HostId,
         reason: &str,
     ) -> bool {
+        self.host(host).is_ok_and(|it| it.change.is_none()) && self.record_stuck(host, reason)
+    }
+
+    /// Like [`Self::record_stuck_without_slot`], but also if the host has a slot. After a lost log,
+    /// the host abandons that slot, and does not report again that it is stuck.
+    pub(in crate::fleet) fn record_stuck(&mut self, host: &HostId, reason: &str) -> bool {
         if self.level < since::LOST_CHANGES || self.name.is_system() {
             return false;
         }
         let Ok(host_service) = self.host_mut(host) else { return false };
-        if host_service.change.is_some() || host_service.availability == Availability::In {
+        if host_service.availability == Availability::In {
             return false;
         }
         host_service.was_stuck = true;

@@ -494,6 +494,21 @@ fn stuck_host_of_a_mixed_adoption_has_a_hold() {
 }
 
 #[test]
+fn host_stays_stuck_when_its_slot_from_an_outdated_log_ends() {
+    let mut fixture = Fixture::new();
+    fixture.hanging_action = "h1 b";
+    fixture.submit(WEB, push(plain_release("b")));
+    let fence = record(&fixture, 1).change.as_ref().unwrap().fence;
+    let mut disk = disk(&fixture, 1);
+    holdings(&mut disk).stuck_reason = Some("it exits".into());
+
+    recover(&mut fixture);
+    fixture.harness.apply(Mutation::Enrol(disk));
+    fixture.report(1, Report::Abandoned { fence, reason: "it ended before the recovery".into() });
+    assert!(record(&fixture, 1).was_stuck);
+}
+
+#[test]
 fn chosen_disk_does_not_forget_a_later_downtime() {
     let (mut fixture, disk) = outdated();
     fixture.wait(60);
