@@ -96,6 +96,11 @@ impl Link {
                 Ok((_, Reply::Refused(Refusal::NotAllowed(last)))) if maybe_accepted => {
                     return Err(LinkError::AnswerLost { last });
                 }
+                Ok((_, Reply::Refused(refusal)))
+                    if maybe_accepted && command.is_forgotten(&refusal) =>
+                {
+                    return Err(LinkError::AnswerLost { last });
+                }
                 Ok(result) => return Ok(result),
                 Err(redirect) => redirect,
             };

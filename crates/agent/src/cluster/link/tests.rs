@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use model::fleet::{Mutation, Report};
+use model::fleet::{Mutation, Reply, Report};
 use tokio::time::timeout;
 
 use super::*;
@@ -27,6 +27,33 @@ async fn halt_after_append_returns_answer_lost() {
     assert!(matches!(lost, LinkError::AnswerLost { .. }), "{lost}");
     let late = link.submit(&command, Duration::from_secs(1)).await.unwrap_err();
     assert!(matches!(late, LinkError::NoLeader { .. }), "{late}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_a_forgotten_proposal_returns_answer_lost() {
+    let dir = tempfile::TempDir::new().unwrap();
+    let (link, offline) = two_nodes(dir.path()).await;
+    let mutation = Mutation::RaiseLevel { level: 1 };
+    let command = link.command(mutation.clone());
+    for _ in 0..200 {
+        link.propose(mutation.clone(), TEST_TIMEOUT).await.unwrap();
+    }
+    let (_, reply) = link.submit(&command, TEST_TIMEOUT).await.unwrap();
+    assert!(matches!(reply, Reply::Refused(_)), "a first attempt is refused: {reply:?}");
+
+    let before = link.node().status().borrow().last_log;
+    offline.store(true, Ordering::Release);
+    let proposer = link.clone();
+    let proposal = tokio::spawn(async move { proposer.submit(&command, TEST_TIMEOUT).await });
+    let mut status = link.node().status();
+    let appended = timeout(TEST_TIMEOUT, status.wait_for(|status| status.last_log > before)).await;
+    drop(appended.expect("the proposal was not appended").unwrap());
+    // The first attempt must time out, so that its result is unknown.
+    tokio::time::sleep(CALL_TIMEOUT).await;
+    offline.store(false, Ordering::Release);
+
+    let result = proposal.await.unwrap();
+    assert!(matches!(result, Err(LinkError::AnswerLost { .. })), "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -30,13 +30,26 @@ struct ReplyCache {
     replies: BTreeMap<u64, Reply>,
 }
 
+impl Command {
+    /// Whether `refusal` says that this command is older than all cached replies. The fleet then
+    /// cannot tell whether it has applied an earlier attempt.
+    #[must_use]
+    pub fn is_forgotten(&self, refusal: &Refusal) -> bool {
+        matches!(refusal, Refusal::Outdated { assumed, .. } if *assumed == self.claim_to_be_new())
+    }
+
+    fn claim_to_be_new(&self) -> String {
+        format!("proposal {} is new", self.sequence)
+    }
+}
+
 impl Proposals {
     /// The first reply to this proposal, if it was applied before.
     pub(in crate::fleet) fn cached_reply(&self, command: &Command) -> Option<Reply> {
         let cache = self.proposers.get(command.proposer.as_str())?;
         if command.sequence <= cache.evicted_until {
             return Some(Reply::Refused(Refusal::Outdated {
-                assumed: format!("proposal {} is new", command.sequence),
+                assumed: command.claim_to_be_new(),
                 actual: format!("{} later ones were answered", cache.replies.len()),
             }));
         }
