@@ -411,6 +411,7 @@ async fn push_flood_gets_consistent_responses() -> Result<()> {
     assert_eq!(answers.len(), 720, "each push should get a response");
     let mut created: BTreeMap<u64, usize> = BTreeMap::new();
     let mut refused: BTreeMap<String, usize> = BTreeMap::new();
+    let mut unconfirmed = vec![0; sources.len()];
     for (index, answer) in &answers {
         match answer {
             Ok(push) if !push.joined => {
@@ -422,6 +423,7 @@ async fn push_flood_gets_consistent_responses() -> Result<()> {
                     exit_code_of(refusal).is_some(),
                     "the refusal has no exit code: {refusal:?}"
                 );
+                unconfirmed[*index] += usize::from(api::refusal::is_result_unknown(refusal));
                 *refused
                     .entry(format!("{:?}: {}", refusal.code(), refusal.message()))
                     .or_default() += 1;
@@ -432,17 +434,22 @@ async fn push_flood_gets_consistent_responses() -> Result<()> {
     for (index, push) in
         answers.iter().filter_map(|(index, answer)| Some((index, answer.as_ref().ok()?)))
     {
+        // A push whose commit was not confirmed may have created the rollout.
+        if !created.contains_key(&push.rollout) && unconfirmed[*index] > 0 {
+            unconfirmed[*index] -= 1;
+            created.insert(push.rollout, *index);
+        }
+        let source = push.release.as_ref().map(|release| &release.source);
         ensure!(
-            created.get(&push.rollout) == Some(index),
+            created.get(&push.rollout) == Some(index) && source == Some(&sources[*index]),
             "{push:?} joined a rollout that was not created for source {index}"
         );
     }
     // Each rollout superseded the previous one, and the last one completes.
-    let last = *created.keys().next_back().context("missing rollout")?;
-    let push = answers
-        .iter()
-        .find_map(|(_, answer)| answer.as_ref().ok().filter(|push| push.rollout == last));
-    let push = push.context("missing last push")?.clone();
+    // The history knows it even if no response has named it.
+    let last = fixture.history_at(0).await?.into_iter().next().context("missing rollout")?;
+    assert!(created.keys().all(|rollout| *rollout <= last.id), "{created:?} {last:?}");
+    let push = v1::PushResponse { rollout: last.id, release: last.target, ..Default::default() };
     assert_eq!(fixture.watch(&push).wait_for_end().await?.exit_code, 0);
     fixture.wait_until_all_serve(&push.release.context("missing release")?.id).await?;
     let history = fixture.history_at(0).await?;
