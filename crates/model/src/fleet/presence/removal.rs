@@ -75,6 +75,12 @@ impl Service {
         }
     }
 
+    /// Whether a partner with a host waits for this service's pending contract. After a removal it
+    /// would wait forever, because no host could run the contract.
+    pub fn is_contract_awaited(&self, has_host: impl Fn(&ServiceName) -> bool) -> bool {
+        self.contract().is_some() && self.database().partners.iter().any(has_host)
+    }
+
     pub(in crate::fleet) fn open_targets(&self) -> impl Iterator<Item = &Release> {
         self.active().into_iter().chain(self.next()).filter_map(|rollout| rollout.target.as_ref())
     }
@@ -196,15 +202,9 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    /// Refuses the removal while a contract is pending and other services share the database. They
-    /// would wait forever, because no host could run the contract.
     fn check_no_contract(&self) -> Result<(), Rejection> {
-        let partners = &self.service.database().partners;
-        let is_awaited = self
-            .hosts
-            .values()
-            .any(|host| partners.iter().any(|it| host.services.contains_key(it)));
-        if self.service.contract().is_some() && is_awaited {
+        let has_host = |name: &_| self.hosts.values().any(|host| host.services.contains_key(name));
+        if self.service.is_contract_awaited(has_host) {
             return Err(Rejection::RemovalBeforeContract { service: self.name.clone() });
         }
         Ok(())

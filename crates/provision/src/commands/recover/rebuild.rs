@@ -130,7 +130,9 @@ pub(super) async fn prepare(
         if restored.record.current_services().all(|current| current != name) {
             plan.notes.push(format!("{name} was removed, so its data is not restored"));
             stay_down.remove(name);
-            if let Some(obstacle) = state.services.get(name).and_then(obstacle_to_removal) {
+            let service = state.services.get(name);
+            let obstacle = service.and_then(|it| obstacle_to_removal(it, &restored.record));
+            if let Some(obstacle) = obstacle {
                 plan.notes.push(format!(
                     "the backup has {obstacle} of {name}, so you must remove it again"
                 ));
@@ -195,10 +197,11 @@ fn services_without_files(session: &Session, edit: &Edit) -> Result<Vec<ServiceN
 }
 
 /// The reason why the recovery cannot remove the service again, if there is one.
-fn obstacle_to_removal(service: &Service) -> Option<&'static str> {
+fn obstacle_to_removal(service: &Service, restored: &FleetRecord) -> Option<&'static str> {
+    let has_host = |partner: &ServiceName| restored.current_services().any(|it| it == partner);
     if service.active().is_some() {
         Some("an open rollout")
-    } else if service.contract().is_some() && !service.database().partners.is_empty() {
+    } else if service.is_contract_awaited(has_host) {
         Some("a pending contract")
     } else {
         None

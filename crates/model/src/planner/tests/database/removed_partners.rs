@@ -34,6 +34,16 @@ fn removed_partner_causes_no_downtime() {
 }
 
 #[test]
+fn only_a_partner_with_a_host_awaits_a_contract() {
+    let mut fixture = Fixture::partners();
+    assert!(!fixture.service(WEB).is_contract_awaited(|_| true));
+    edit_policy(&mut fixture, WEB, |it| it.contract_after = crate::policy::ContractAfter::Manual);
+    fixture.submit(WEB, push(contract_release("m1")));
+    assert!(fixture.service(WEB).is_contract_awaited(|partner| *partner == name(WORKER)));
+    assert!(!fixture.service(WEB).is_contract_awaited(|partner| *partner != name(WORKER)));
+}
+
+#[test]
 fn removed_partners_gates_need_no_operator() {
     let mut fixture = Fixture::partners();
     edit_policy(&mut fixture, WORKER, |it| it.alarms = vec![alarm("up", AlarmAction::Halt)]);
