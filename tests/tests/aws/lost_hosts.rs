@@ -28,6 +28,14 @@ async fn start_in_group(age: Duration) -> Result<(Cloud, TestFleet)> {
     Ok((cloud, fixture))
 }
 
+async fn wait_for_log(fixture: &TestFleet, text: &str) -> Result<()> {
+    poll_until(&format!("the agent has logged: {text}"), async || {
+        let log = std::fs::read_to_string(&fixture.fleet.agents[0].log).ok()?;
+        log.contains(text).then_some(())
+    })
+    .await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn check_fails_from_the_loss_of_the_only_host_until_a_push() -> Result<()> {
     let (_cloud, fixture) = start_in_group(Duration::from_secs(86_400)).await?;
@@ -69,6 +77,18 @@ async fn check_still_fails_after_the_first_host_is_replaced() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_later_leader_reports_the_loss_without_asking_aws() -> Result<()> {
+    let (cloud, mut fixture) = start_in_group(Duration::from_secs(86_400)).await?;
+    wait_for_log(&fixture, "recorded the cluster's origin").await?;
+    fixture.fleet.kill(0)?;
+    let outage = Fault::new("autoscaling:DescribeAutoScalingGroups", FaultKind::Unavailable);
+    cloud.control.add_fault(&outage).await?;
+    fixture.fleet.start(0)?;
+    fixture.fleet.wait_until_formed().await?;
+    expect_exit(&fixture, &[], 0, "status --check", (1, NOTICE)).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn check_passes_once_the_unused_service_is_stopped() -> Result<()> {
     let (_cloud, fixture) = start_in_group(Duration::from_secs(86_400)).await?;
     wait_for_output(&fixture, "status", "`deployinator stop SERVICE --reason WHY`").await?;
@@ -79,10 +99,6 @@ async fn check_passes_once_the_unused_service_is_stopped() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn check_passes_before_the_first_push_to_a_new_group() -> Result<()> {
     let (_cloud, fixture) = start_in_group(Duration::from_secs(600)).await?;
-    poll_until("the leader has compared the ages", async || {
-        let log = std::fs::read_to_string(&fixture.fleet.agents[0].log).ok()?;
-        log.contains("compared the cluster's age with its group's").then_some(())
-    })
-    .await?;
+    wait_for_log(&fixture, "recorded the cluster's origin").await?;
     expect_exit(&fixture, &[], 0, "status --check", (0, "not deployed yet")).await.map(drop)
 }

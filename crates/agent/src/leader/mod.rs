@@ -79,7 +79,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
                 leadership: leadership.clone(),
                 inventory: inventory.clone(),
                 cloud,
-                has_answer: false,
+                answer: None,
                 retries: 0,
             })
         });

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::v1::Notice;
 use model::{
     ServiceName,
-    fleet::{Fleet, MigrationState, since},
+    fleet::{Fleet, MigrationState, Origin, since},
     secrets::list,
 };
 
@@ -14,13 +14,14 @@ use crate::cluster::leadership::LeaderView;
 /// Names the services that no host was left to adopt from.
 pub(super) fn undeployed_notice(
     fleet: &Fleet,
-    view: &LeaderView,
+    view: Option<&LeaderView>,
     only: Option<&ServiceName>,
 ) -> Option<Notice> {
-    if !view.replaces_cluster {
+    if fleet.origin != Origin::Replacement && !view.is_some_and(|view| view.replaces_cluster) {
         return None;
     }
-    let (host, mut names) = fleet.possibly_lost_services()?;
+    let host = fleet.oldest_host()?;
+    let mut names = fleet.possibly_lost_services();
     names.retain(|name| only.is_none_or(|only| only == *name));
     let mut text = format!(
         "{} in an older Auto Scaling group, and has had no push or restart of {}. If the group had \

@@ -117,10 +117,7 @@ pub(crate) fn status_of(
             .chain(view.iter().flat_map(|view| super::members::notices(fleet, view)))
             .chain(api::secret_notices(fleet))
             .chain(super::adoption::notices(fleet))
-            .chain(
-                view.iter()
-                    .filter_map(|view| super::adoption::undeployed_notice(fleet, view, only)),
-            )
+            .chain(super::adoption::undeployed_notice(fleet, view.as_ref(), only))
             .chain(super::jobs::notices(fleet))
             .chain(super::removals::notices(&removals))
             .collect(),

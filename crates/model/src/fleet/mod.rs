@@ -57,6 +57,7 @@ pub use self::{
             LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, SUPPORTED_LEVEL, UnsupportedLevel,
         },
         mock_upgrade::{support_next_level, supported_level},
+        origin::{GROUP_START, Origin},
         recovery::{Predecessor, RebuildParams},
         saved::Checkpoints,
         trail::{Milestone, Trail},
@@ -165,6 +166,9 @@ pub struct Fleet {
     /// This cluster began by adopting services from one whose log was lost.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub has_adopted: bool,
+    /// Whether this cluster has replaced one that was lost with all its hosts.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub origin: Origin,
     /// This cluster was restored from a backup, which its operator prefers to newer disks.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     prefers_log: bool,
@@ -248,6 +252,11 @@ impl Fleet {
                 );
                 let action = "copy the log again".into();
                 writer.emit(None, None, Some(host), EventKind::OperatorAction { action, by });
+                Ok(Reply::Done)
+            }
+            Mutation::SetOrigin { origin } => {
+                self.check_readable(mutation)?;
+                self.origin = *origin;
                 Ok(Reply::Done)
             }
             Mutation::Report { host, service, report } => {

@@ -194,3 +194,5 @@ pub const QUEUED_DOWNTIMES: u32 = 8;
 pub const JOINT_DOWNTIME_REVIEWS: u32 = 8;
 /// A host that is stuck after a lost log is recorded even if the log has an outdated slot for it.
 pub const OUTDATED_SLOTS: u32 = 8;
+/// The fleet records whether its cluster has replaced a lost one.
+pub const ORIGINS: u32 = 8;

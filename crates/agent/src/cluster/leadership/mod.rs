@@ -48,7 +48,7 @@ pub(crate) struct LeaderState {
     pub(crate) returned: BTreeMap<HostId, Timestamp>,
     pub(crate) lagging: BTreeSet<HostId>,
     /// Whether the cloud shows that this cluster began after the loss of all earlier hosts.
-    /// `None` until the leader has asked.
+    /// `None` until the leader has asked. It counts only until the fleet has recorded its origin.
     pub(crate) replaces_cluster: Option<bool>,
 }
 

@@ -53,6 +53,7 @@ pub(crate) fn check_proposer(
         | Mutation::Key(_)
         | Mutation::MarkSilent { .. }
         | Mutation::LogReverted { .. }
+        | Mutation::SetOrigin { .. }
         | Mutation::Depart { .. }
         | Mutation::RaiseLevel { .. } => {
             if membership.link.voter_hosts().contains(host) {

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use api::{Call, refusal, v1};
-use model::{advice::RemoveHost, fleet::Mutation};
+use host::clock;
+use model::{
+    advice::RemoveHost,
+    fleet::{Mutation, Origin},
+};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -26,19 +30,20 @@ pub(super) async fn wait_for_first_level(link: &Link) {
     }
 }
 
-/// Whether this cluster has replaced a lost one. Waits until a new leader has asked the cloud, or a
-/// script that polls `status --check` would take the first answer for success.
+/// Whether this cluster has replaced a lost one. Waits until the leader of a new cluster has asked
+/// the cloud, or a script that polls `status --check` would take the first answer for success.
 pub(super) async fn replaces_cluster(context: &Context, link: &Link) -> bool {
-    if context.adapters.lifecycle(&context.settings).is_none() {
-        return false;
-    }
+    let has_cloud = context.adapters.lifecycle(&context.settings).is_some();
     let deadline = Instant::now() + CLOUD_WAIT;
     loop {
+        let fleet = link.node().state().borrow().clone();
+        if fleet.origin != Origin::Unknown || !has_cloud {
+            return fleet.origin == Origin::Replacement;
+        }
         if let Some(answer) = context.leadership.update(|state| state.replaces_cluster).flatten() {
             return answer;
         }
-        let fleet = link.node().state().borrow().clone();
-        let is_needed = fleet.hosts.is_empty() || fleet.possibly_lost_services().is_some();
+        let is_needed = fleet.hosts.is_empty() || fleet.needs_origin(clock::wall());
         if !is_needed || Instant::now() >= deadline {
             return false;
         }

@@ -103,6 +103,7 @@ labels! {
     Mutation::Request { .. } => "ask",
     Mutation::DrainHost { .. } => "drain host",
     Mutation::LogReverted { .. } => "log reverted",
+    Mutation::SetOrigin { .. } => "set origin",
     Mutation::SetLost { .. } => "set lost",
     Mutation::ParkHost { .. } => "park host",
     Mutation::RaiseLevel { .. } => "raise level",

@@ -54,6 +54,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Report, "data restore", "the agent sends it, not the host machine"),
     (Group::Report, "hung", "no release sets restart_if_hung"),
     (Group::Command, "log reverted", "the log has no replicas"),
+    (Group::Command, "set origin", "hosts are in no Auto Scaling group"),
     (Group::Command, "set lost", "commands over SSH are not simulated"),
     (Group::Command, "outbox", "no host sends notifications"),
     (Group::Command, "ban", NO_GATES),

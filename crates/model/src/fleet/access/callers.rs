@@ -56,6 +56,7 @@ impl Fleet {
             | Mutation::Report { report: Report::HandedOff { .. }, .. }
             | Mutation::MarkSilent { .. }
             | Mutation::LogReverted { .. }
+            | Mutation::SetOrigin { .. }
             | Mutation::Plan { .. }
             | Mutation::Job { .. }
             | Mutation::ParkHost { .. }

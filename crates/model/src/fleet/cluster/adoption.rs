@@ -16,7 +16,7 @@ use super::checkpoint::{Checkpoint, Holdings};
 use crate::{
     HostId, Incarnation, Release, ReleaseId, Revision, ServiceName,
     fleet::{
-        Edits, EventKind, Fleet, Operator, RolloutKind, Safeguards, Service,
+        Edits, EventKind, Fleet, Operator, Safeguards, Service,
         context::{EventWriter, ServiceContext},
         since,
     },
@@ -147,45 +147,6 @@ impl Fleet {
     pub fn has_history(&self) -> bool {
         self.services.values().any(|service| !service.rollouts().is_empty())
             || self.predecessors.iter().any(|predecessor| predecessor.last != Revision::default())
-    }
-
-    /// The longest-serving host, and the services whose state is lost if this cluster has
-    /// replaced another one. `None` if there is no such service.
-    #[must_use]
-    pub fn possibly_lost_services(&self) -> Option<(&HostId, Vec<&ServiceName>)> {
-        let services = || self.listed_services().filter(|(name, _)| !name.is_system());
-        let mut names: Vec<&ServiceName> = services()
-            .filter(|(_, service)| !service.was_deployed_on_request())
-            .filter(|(_, service)| service.stopped().is_none())
-            .map(|(name, _)| name)
-            .collect();
-        if names.is_empty() {
-            return None;
-        }
-        let (oldest, record) = self.present().min_by_key(|(_, host)| host.enrolled)?;
-        if services().any(|(_, service)| service.was_deployed_on_request()) {
-            // In a fleet that is in use, a service that came with a later host is simply new.
-            let is_founder = self.hosts.values().all(|host| host.enrolled >= record.enrolled);
-            names.retain(|name| is_founder && record.services.contains_key(*name));
-        }
-        (!names.is_empty()).then_some((oldest, names))
-    }
-}
-
-impl Service {
-    /// Whether the service has a release, and has had a rollout that an operator requested. A
-    /// channel's rollouts and automatic rollbacks do not count, because they also follow an
-    /// unnoticed loss.
-    fn was_deployed_on_request(&self) -> bool {
-        let rollouts = || self.rollouts().values();
-        let began_empty = rollouts().next().is_some_and(|first| first.before.is_none());
-        let has_only_followed = began_empty
-            && rollouts().all(|rollout| {
-                rollout.by.name.starts_with(Operator::CHANNEL_PREFIX)
-                    || rollout.by.name == Operator::PROBATION
-                    || matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. })
-            });
-        self.last_completed().is_some() && !has_only_followed
     }
 }
 

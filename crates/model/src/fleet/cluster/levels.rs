@@ -209,6 +209,7 @@ impl Mutation {
                 Some(("records of restores", since::DATA_RESTORES))
             }
             Self::LogReverted { .. } => Some(("records of reverted logs", since::REVERTED_LOGS)),
+            Self::SetOrigin { .. } => Some(("records of a cluster's origin", since::ORIGINS)),
             Self::SetLost { .. } => Some(("records of lost hosts", since::LOST_HOSTS)),
             Self::Outbox(_) => Some(("notifications", since::NOTIFICATIONS)),
             Self::Ban { .. } | Self::LiftBan { .. } => Some(("bans", since::BANS)),

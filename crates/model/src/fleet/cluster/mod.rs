@@ -5,6 +5,7 @@ pub(super) mod checkpoint;
 pub(super) mod disks;
 pub(super) mod levels;
 pub(super) mod mock_upgrade;
+pub(super) mod origin;
 pub(super) mod recovery;
 mod replacement;
 pub(super) mod saved;

@@ -52,6 +52,7 @@ impl Fleet {
             events: _,
             last_evicted: _,
             predecessors: _,
+            origin: _,
             prefers_log: _,
             replaced_by: _,
             outbox: _,

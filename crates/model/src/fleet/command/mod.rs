@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClusterId, HostId, JobName, Revision, ServiceName,
     fleet::{
-        Ban, Caller, Enrolment, JobStep, KeyChange, Operator, OutboxChange, Report, Request, Step,
+        Ban, Caller, Enrolment, JobStep, KeyChange, Operator, Origin, OutboxChange, Report,
+        Request, Step,
     },
     time::WallTime,
 };
@@ -64,6 +65,10 @@ pub enum Mutation {
     /// A member has lost entries that it had acknowledged.
     LogReverted {
         host: HostId,
+    },
+    /// The leader has learnt how the cluster began, or that its loss is repaired.
+    SetOrigin {
+        origin: Origin,
     },
     Report {
         host: HostId,

@@ -258,39 +258,3 @@ fn older_backup_gets_the_owner_of_kept_data() {
     assert_eq!(service.owner(), Some(&"shop".parse().unwrap()));
     assert!(service.is_removed() && service.removals()[&h(1)].is_done());
 }
-
-/// Enrols a host with `web` and one more service.
-fn enrol_with(fixture: &mut Fixture, host: u32, service: &str) {
-    let mut enrolment = enrolment(host, &format!("state-{host}"));
-    enrolment.declares.insert(service.parse().unwrap(), Declaration { port: 81, ..declaration() });
-    assert_eq!(fixture.apply(Mutation::Enrol(enrolment)), Reply::Done);
-}
-
-fn possibly_lost(fixture: &Fixture) -> Option<String> {
-    let (host, names) = fixture.fleet.possibly_lost_services()?;
-    let names: Vec<&str> = names.iter().map(|name| name.as_str()).collect();
-    Some(format!("{host}: {}", names.join(" ")))
-}
-
-#[test]
-fn every_service_of_an_empty_cluster_may_be_lost_until_it_is_stopped() {
-    let mut fixture = Fixture::undeployed(1);
-    enrol_with(&mut fixture, 2, "api");
-    assert_eq!(possibly_lost(&fixture).as_deref(), Some("h1: api web"));
-    fixture.terminate(1);
-    assert_eq!(possibly_lost(&fixture).as_deref(), Some("h2: api web"));
-    assert_eq!(fixture.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL }), Reply::Done);
-    assert_eq!(fixture.submit(Request::Stop), Reply::Done);
-    assert_eq!(possibly_lost(&fixture).as_deref(), Some("h2: api"));
-}
-
-#[test]
-fn in_a_partly_deployed_cluster_only_the_services_of_the_first_host_may_be_lost() {
-    let mut fixture = Fixture::undeployed(0);
-    enrol_with(&mut fixture, 1, "api");
-    enrol_with(&mut fixture, 2, "mail");
-    fixture.deploy("a");
-    assert_eq!(possibly_lost(&fixture).as_deref(), Some("h1: api"));
-    fixture.terminate(1);
-    assert_eq!(possibly_lost(&fixture), None);
-}

@@ -215,9 +215,9 @@ fn a_channels_releases_do_not_end_the_report_of_a_lost_cluster() {
         fixture.step(Step::EndStaging { rollout: fixture.active(), dropped: Vec::new() }).unwrap();
         fixture.finish_rollout();
         assert_eq!(fixture.service().last_completed().map(|last| &last.id), Some(&id(name)));
-        assert_eq!(fixture.fleet.possibly_lost_services(), Some((&h(1), vec![&web()])));
+        assert_eq!(fixture.fleet.possibly_lost_services(), [&web()]);
     }
 
     assert!(matches!(fixture.submit(Request::Restart), Reply::Accepted(_)));
-    assert_eq!(fixture.fleet.possibly_lost_services(), None);
+    assert!(fixture.fleet.possibly_lost_services().is_empty());
 }

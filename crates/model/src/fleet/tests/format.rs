@@ -171,6 +171,9 @@ pub(super) fn sample_mutations() -> Vec<Mutation> {
     }
     let report = Report::Hung { unanswered_for: std::time::Duration::from_secs(60) };
     mutations.push(Mutation::Report { host: h(1), service: web(), report });
+    for origin in [Origin::Replacement, Origin::Established] {
+        mutations.push(Mutation::SetOrigin { origin });
+    }
     mutations
 }
 

@@ -22,6 +22,7 @@ mod lost_hosts;
 mod maintenance;
 mod migration;
 mod operators;
+mod origin;
 mod outbox;
 mod overlap;
 mod ownership;

@@ -1,0 +1,104 @@
+//! Remembers that this cluster has taken the place of one that was lost with all its hosts (fleet
+//! level 8).
+//!
+//! The new hosts have no trace of the old cluster, so their services look as if they had never been
+//! deployed. Only the cloud can tell: their group is much older than this cluster. The leader asks
+//! it, and records the answer, which then outlasts leaders and hosts.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HostId, Revision, ServiceName,
+    fleet::{Fleet, Operator, RolloutKind, Service},
+    time::WallTime,
+};
+
+/// The time in which a group's first hosts arrive. A group may replace instances that fail to boot,
+/// or wait for capacity.
+pub const GROUP_START: Duration = Duration::from_secs(3600);
+
+/// How a cluster began.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Origin {
+    /// No leader has recorded the cloud's answer.
+    #[default]
+    Unknown,
+    /// The cluster began in an older group. A service that was not deployed since may be lost.
+    Replacement,
+    /// No loss is left to report. A service without a release is simply new.
+    Established,
+}
+
+impl Fleet {
+    /// The services whose state is lost if this cluster has replaced another one.
+    #[must_use]
+    pub fn possibly_lost_services(&self) -> Vec<&ServiceName> {
+        let is_lost =
+            |service: &Service| !service.was_deployed_on_request() && service.stopped().is_none();
+        let services = self.own_services().filter(|(_, service)| is_lost(service));
+        services.map(|(name, _)| name).collect()
+    }
+
+    /// The host that has been in the cluster for the longest time.
+    #[must_use]
+    pub fn oldest_host(&self) -> Option<&HostId> {
+        self.present().min_by_key(|(_, host)| host.enrolled).map(|(name, _)| name)
+    }
+
+    /// The time of the oldest event. The cluster has formed then, or earlier if events were evicted.
+    #[must_use]
+    pub fn formed_at(&self) -> Option<WallTime> {
+        self.events.front().map(|event| event.at)
+    }
+
+    /// Whether only the cloud can tell if services are lost.
+    #[must_use]
+    pub fn needs_origin(&self, now: WallTime) -> bool {
+        self.origin == Origin::Unknown
+            && !self.possibly_lost_services().is_empty()
+            && !self.may_establish(now)
+    }
+
+    /// Whether the origin may become [`Origin::Established`] without the cloud's answer.
+    #[must_use]
+    pub fn may_establish(&self, now: WallTime) -> bool {
+        // The hosts of another group may still arrive, and bring more services.
+        let age = |formed: WallTime| Duration::from_millis(now.0.saturating_sub(formed.0));
+        let is_new = self.last_evicted == Revision::default()
+            && self.formed_at().is_some_and(|formed| age(formed) < GROUP_START);
+        if is_new {
+            return false;
+        }
+        match self.origin {
+            Origin::Unknown => {
+                self.own_services().any(|(_, service)| service.was_deployed_on_request())
+            }
+            Origin::Replacement => self.possibly_lost_services().is_empty(),
+            Origin::Established => false,
+        }
+    }
+
+    fn own_services(&self) -> impl Iterator<Item = (&ServiceName, &Service)> {
+        self.listed_services().filter(|(name, _)| !name.is_system())
+    }
+}
+
+impl Service {
+    /// Whether the service has a release, and has had a rollout that an operator requested. A
+    /// channel's rollouts and automatic rollbacks do not count, because they also follow an
+    /// unnoticed loss.
+    fn was_deployed_on_request(&self) -> bool {
+        let rollouts = || self.rollouts().values();
+        let began_empty = rollouts().next().is_some_and(|first| first.before.is_none());
+        let has_only_followed = began_empty
+            && rollouts().all(|rollout| {
+                rollout.by.name.starts_with(Operator::CHANNEL_PREFIX)
+                    || rollout.by.name == Operator::PROBATION
+                    || matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. })
+            });
+        self.last_completed().is_some() && !has_only_followed
+    }
+}

@@ -1,0 +1,75 @@
+//! A cluster that has replaced one that was lost with all its hosts.
+
+use super::*;
+
+/// The fixture's commands have the time 1000.
+const FIRST_HOUR: WallTime = WallTime(3_600_000);
+const LATER: WallTime = WallTime(3_601_000);
+
+/// Enrols a host with `web` and one more service.
+fn enrol_with(fixture: &mut Fixture, host: u32, service: &str) {
+    let mut enrolment = enrolment(host, &format!("state-{host}"));
+    enrolment.declares.insert(service.parse().unwrap(), Declaration { port: 81, ..declaration() });
+    assert_eq!(fixture.apply(Mutation::Enrol(enrolment)), Reply::Done);
+}
+
+fn set_origin(fixture: &mut Fixture, origin: Origin) {
+    assert_eq!(fixture.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL }), Reply::Done);
+    assert_eq!(fixture.apply(Mutation::SetOrigin { origin }), Reply::Done);
+}
+
+fn possibly_lost(fixture: &Fixture) -> Vec<&str> {
+    fixture.fleet.possibly_lost_services().into_iter().map(ServiceName::as_str).collect()
+}
+
+#[test]
+fn origin_needs_its_fleet_level() {
+    let mut fixture = Fixture::undeployed(1);
+    let reply = fixture.apply(Mutation::SetOrigin { origin: Origin::Replacement });
+    assert!(matches!(reply, Reply::Refused(Refusal::NotNow(_))), "{reply:?}");
+    assert_eq!(fixture.fleet.origin, Origin::Unknown);
+}
+
+#[test]
+fn loss_is_reported_until_each_service_is_deployed_or_stopped() {
+    let mut fixture = Fixture::undeployed(0);
+    enrol_with(&mut fixture, 1, "api");
+    set_origin(&mut fixture, Origin::Replacement);
+    assert_eq!(possibly_lost(&fixture), ["api", "web"]);
+
+    enrol_with(&mut fixture, 2, "api");
+    fixture.deploy("a");
+    fixture.terminate(1);
+    assert_eq!(possibly_lost(&fixture), ["api"]);
+    assert_eq!(fixture.fleet.oldest_host(), Some(&h(2)));
+    assert!(!fixture.fleet.may_establish(LATER));
+
+    let service = "api".parse().unwrap();
+    let stop = Mutation::Request { service, by: by("unused"), request: Request::Stop };
+    assert_eq!(fixture.apply(stop), Reply::Done);
+    assert!(fixture.fleet.may_establish(LATER));
+}
+
+#[test]
+fn hosts_of_another_group_may_bring_lost_services_in_the_first_hour() {
+    let mut fixture = Fixture::undeployed(1);
+    set_origin(&mut fixture, Origin::Replacement);
+    fixture.deploy("a");
+    assert!(!fixture.fleet.may_establish(FIRST_HOUR));
+    enrol_with(&mut fixture, 2, "mail");
+    assert_eq!(possibly_lost(&fixture), ["mail"]);
+}
+
+#[test]
+fn only_a_new_or_unused_cluster_needs_the_clouds_answer() {
+    let mut fixture = Fixture::undeployed(0);
+    enrol_with(&mut fixture, 1, "api");
+    assert!(fixture.fleet.needs_origin(FIRST_HOUR) && fixture.fleet.needs_origin(LATER));
+
+    fixture.deploy("a");
+    assert!(fixture.fleet.needs_origin(FIRST_HOUR));
+    assert!(!fixture.fleet.needs_origin(LATER) && fixture.fleet.may_establish(LATER));
+
+    set_origin(&mut fixture, Origin::Established);
+    assert!(!fixture.fleet.needs_origin(FIRST_HOUR) && !fixture.fleet.may_establish(LATER));
+}
