@@ -188,8 +188,8 @@ pub const ADDED_SECRETS: u32 = 8;
 pub const INHERITED_DOWNTIME: u32 = 8;
 /// A rollback from a named release replaces a rolling reboot, instead of joining it.
 pub const ROLLBACK_IN_REBOOT: u32 = 8;
-/// The downtime of a push that waited for a rollback also prevents a probation's rollback.
-pub const QUEUED_DOWNTIMES: u32 = 8;
+/// A push that has waited for a rollback counts as later than it, despite its lower id.
+pub const QUEUED_PUSHES: u32 = 8;
 /// A joint push cancels a needless downtime in all its services at once.
 pub const JOINT_DOWNTIME_REVIEWS: u32 = 8;
 /// A host that is stuck after a lost log is recorded even if the log has an outdated slot for it.

@@ -173,17 +173,18 @@ impl View<'_> {
                 && rollout.target.as_ref().is_some_and(|target| target.id == release.id)
         });
         let since = completion.map(|rollout| rollout.id);
+        // A queued push is older than the undo that it waits for, but migrates later.
+        let undo = completion.filter(|it| it.is_undo() && self.level >= since::QUEUED_PUSHES);
 
         let partners = service.database().partners.iter();
         let sharing = partners.filter_map(|name| Some(self.find_service(name)?.1)).chain([service]);
         for service in sharing {
             for rollout in service.rollouts().values().filter(|it| it.downtime.irreversible) {
                 let target = rollout.target.as_ref().map(|target| &target.id);
-                // A queued push is older than the rollback that it waits for, but migrates later.
                 let migration = target.and_then(|target| service.migrations().get(target));
-                let has_migrated_since = self.level >= since::QUEUED_DOWNTIMES
-                    && migration
-                        .is_some_and(|migration| Some(RolloutId(migration.ended.0)) > since);
+                let has_migrated_since = migration
+                    .zip(undo)
+                    .is_some_and(|(migration, undo)| migration.ended.0 > undo.id.0);
                 if target != Some(&release.id) && (Some(rollout.id) > since || has_migrated_since) {
                     return true;
                 }

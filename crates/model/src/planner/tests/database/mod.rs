@@ -183,6 +183,17 @@ impl Fixture {
         self.run()
     }
 
+    /// Queues a push of `web` behind one of `b`, and aborts that. The queued push then has a lower
+    /// id than the rollback that it waits for.
+    fn push_behind_rollback(&mut self, request: Request) -> String {
+        self.hanging_action = "h2 b";
+        self.submit(WEB, push(plain_release("b")));
+        self.harness.submit(&name(WEB), request);
+        self.harness.submit(&name(WEB), ABORT);
+        self.hanging_action = "";
+        self.run()
+    }
+
     #[track_caller]
     fn expect_refusal(&mut self, service: &str, request: Request) -> Refusal {
         let before = self.harness.fleet.services.clone();

@@ -423,14 +423,24 @@ fn rollback_skips_replaced_releases_and_hosts_keep_its_target() {
 fn downtime_of_a_push_that_waited_for_a_rollback_prevents_the_way_back() {
     let mut fixture = Fixture::new();
     fixture.submit(WEB, set_policy(|policy| policy.probation = Duration::from_secs(300)));
-    fixture.hanging_action = "h2 b";
-    fixture.submit(WEB, push(plain_release("b")));
-    fixture.harness.submit(&name(WEB), push_with(plain_release("m"), &[], true));
-    fixture.harness.submit(&name(WEB), ABORT);
-    fixture.hanging_action = "";
-    let actions = fixture.run();
+    let actions = fixture.push_behind_rollback(push_with(plain_release("m"), &[], true));
     assert!(actions.contains("h1 a") && actions.ends_with("bin/migrate, h1 m, h2 m"), "{actions}");
     assert_eq!(crash_without_rollback(&mut fixture), RollbackObstacle::Downtime);
+}
+
+#[test]
+fn release_that_was_pushed_during_a_downtime_is_a_way_back() {
+    let mut fixture = Fixture::new();
+    fixture.submit(WEB, set_policy(|policy| policy.probation = Duration::from_secs(5)));
+    fixture.hanging_action = "h1 bin/migrate";
+    fixture.submit(WEB, push_with(plain_release("m"), &[], true));
+    fixture.submit(WEB, push(plain_release("b")));
+    fixture.hanging_action = "";
+    assert!(fixture.run().ends_with("h2 b"));
+    wait_with_reports(&mut fixture, Duration::from_secs(7));
+
+    fixture.submit(WEB, push(plain_release("c")));
+    assert_eq!(crash(&mut fixture, &[1, 2]), "h1 b, h2 b");
 }
 
 #[test]
