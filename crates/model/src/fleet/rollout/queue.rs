@@ -5,7 +5,7 @@ use super::admission::{Admission, Claim};
 use crate::{
     Release, RolloutId,
     fleet::{
-        EventKind, Fleet, Operator, Outcome, PartState, PhaseKind, Refusal, RolloutKind,
+        EventKind, Fleet, Operator, Outcome, PartState, PhaseKind, Refusal, Rollout, RolloutKind,
         RolloutPhase,
         context::{EventWriter, ServiceContext},
         since,
@@ -33,7 +33,15 @@ impl ServiceContext<'_> {
                     || host_service.excluded.is_some()
                     || host_service.stands_by
             });
-            let mut completed = self.service.rollouts().values().rev();
+            // A queued push is older than the undo that it waits for, but completes later.
+            let is_outdated_undo = |rollout: &Rollout| {
+                self.level >= since::QUEUED_PUSHES
+                    && rollout.is_undo()
+                    && !same(rollout.target.as_ref())
+                    && same(self.service.last_completed())
+            };
+            let rollouts = self.service.rollouts().values().rev();
+            let mut completed = rollouts.filter(|rollout| !is_outdated_undo(rollout));
             let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
             return (all_on_target
                 && !self.service.is_migration_undone(release)

@@ -223,6 +223,14 @@ fn joint_push_stops_no_service_if_the_earlier_push_migrates_first() {
 }
 
 #[test]
+fn repeated_push_stops_nothing_after_it_has_waited_for_a_rollback() {
+    let mut fixture = Fixture::new();
+    let request = push_with(plain_release("m"), &[], true);
+    assert!(fixture.push_behind_rollback(request.clone()).ends_with("h1 m, h2 m"));
+    assert_eq!(fixture.submit(WEB, request), "");
+}
+
+#[test]
 fn push_without_a_migration_inherits_no_downtime() {
     let mut fixture = Fixture::new();
     fixture.harness.submit(&name(WEB), push_with(plain_release("m1"), &[], true));
