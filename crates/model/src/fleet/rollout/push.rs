@@ -53,8 +53,12 @@ impl ServiceContext<'_> {
             }
             if let Some(rollout) = context.find_joinable(push, &names)? {
                 context.record_pusher(rollout, push.by);
-                for name in names.iter().filter(|_| push.options.downtime) {
-                    context.switch_to(name, |context| context.confirm_downtime(rollout))?;
+                if push.options.downtime {
+                    // The rollout may have more services than this push names.
+                    let _ = context.for_joint(rollout, |context| {
+                        context.confirm_downtime(rollout);
+                        Ok(())
+                    });
                 }
                 return Ok(Reply::Joined(rollout));
             }

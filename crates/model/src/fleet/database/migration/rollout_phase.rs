@@ -53,7 +53,12 @@ impl ServiceContext<'_> {
         {
             return;
         }
-        if let Some(rollout) = self.rollout_to(release).filter(|it| !it.downtime.stopped) {
+        let has_stopped = |rollout: &Rollout| {
+            rollout.downtime.stopped
+                || (self.level >= since::JOINT_DOWNTIME_REVIEWS
+                    && self.view().push_members(rollout).any(|member| member.downtime.stopped))
+        };
+        if let Some(rollout) = self.rollout_to(release).filter(|rollout| !has_stopped(rollout)) {
             self.review_downtime(rollout.id);
         }
         let waits = |rollout: &&Rollout| {

@@ -223,6 +223,19 @@ fn joint_push_stops_no_service_if_the_earlier_push_migrates_first() {
 }
 
 #[test]
+fn downtime_for_one_service_of_a_joint_push_applies_to_all() {
+    let mut fixture = Fixture::partners();
+    fixture.hanging_action = "h2 stops";
+    fixture.submit(WEB, push_with(plain_release("m1"), &[], true));
+    fixture.submit(WEB, push_with(plain_release("m2"), &[WORKER], false));
+    fixture.submit(WORKER, push_with(plain_release("m2"), &[], true));
+
+    fixture.hanging_action = "";
+    let actions = fixture.run();
+    assert!(actions.contains("h3 stops") && actions.contains("h3 m2"), "{actions}");
+}
+
+#[test]
 fn repeated_push_stops_nothing_after_it_has_waited_for_a_rollback() {
     let mut fixture = Fixture::new();
     let request = push_with(plain_release("m"), &[], true);
