@@ -87,10 +87,10 @@ impl Link {
                 });
             }
             let previous_leader = self.leader();
-            let redirect = match self
-                .submit_once(command, warrant, hint.take(), remaining.min(CALL_TIMEOUT))
-                .await
-            {
+            let limit = remaining.min(CALL_TIMEOUT);
+            let attempt =
+                self.submit_once(command, warrant, hint.take(), limit, &mut maybe_accepted);
+            let redirect = match attempt.await {
                 // This refusal is not conclusive after a lost answer: an earlier leader, configured
                 // with different roles, may already have accepted the command.
                 Ok((_, Reply::Refused(Refusal::NotAllowed(last)))) if maybe_accepted => {
@@ -151,13 +151,15 @@ impl Link {
     }
 
     /// Makes one attempt. In order of preference: the leader `hint`, the relay (reports only), the
-    /// local node if it is a member, any other agent.
+    /// local node if it is a member, any other agent. Sets `maybe_accepted` if it goes on to
+    /// another agent after a lost answer.
     async fn submit_once(
         &self,
         command: &Command,
         warrant: Option<&Warrant>,
         hint: Option<SocketAddr>,
         within: Duration,
+        maybe_accepted: &mut bool,
     ) -> Result<(Revision, Reply), Redirect> {
         let is_report = matches!(command.mutation, Mutation::Report { .. });
         let relay = if is_report { self.relay() } else { None };
@@ -181,20 +183,12 @@ impl Link {
             *address != self.inner.deps.own_address && Some(*address) != known_leader
         });
         for address in known_leader.into_iter().chain(others) {
+            *maybe_accepted |= last_error.maybe_accepted;
             let remaining = deadline.saturating_duration_since(Instant::now());
             match self.submit_to(address, command, warrant, remaining.min(SEARCH_TIMEOUT)).await {
                 Err(redirect) if redirect.leader.is_none() && !remaining.is_zero() => {
-                    last_error = Redirect {
-                        maybe_accepted: last_error.maybe_accepted || redirect.maybe_accepted,
-                        ..redirect
-                    };
+                    last_error = redirect;
                     self.back_off_if_report(command).await;
-                }
-                Err(redirect) => {
-                    return Err(Redirect {
-                        maybe_accepted: last_error.maybe_accepted || redirect.maybe_accepted,
-                        ..redirect
-                    });
                 }
                 result => return result,
             }
