@@ -198,7 +198,7 @@ fn services_without_files(session: &Session, edit: &Edit) -> Result<Vec<ServiceN
 
 /// The reason why the recovery cannot remove the service again, if there is one.
 fn obstacle_to_removal(service: &Service, restored: &FleetRecord) -> Option<&'static str> {
-    let has_host = |partner: &ServiceName| restored.current_services().any(|it| it == partner);
+    let has_host = |partner: &ServiceName| restored.placed_services().any(|it| it == partner);
     if service.active().is_some() {
         Some("an open rollout")
     } else if service.is_contract_awaited(has_host) {
