@@ -17,7 +17,12 @@ pub(super) fn undeployed_notice(
     view: Option<&LeaderView>,
     only: Option<&ServiceName>,
 ) -> Option<Notice> {
-    if fleet.origin != Origin::Replacement && !view.is_some_and(|view| view.replaces_cluster) {
+    let is_replacement = match fleet.origin {
+        Origin::Unknown => view.is_some_and(|view| view.replaces_cluster),
+        Origin::Replacement => true,
+        Origin::Established => false,
+    };
+    if !is_replacement {
         return None;
     }
     let host = fleet.oldest_host()?;

@@ -36,8 +36,9 @@ impl Fleet {
     /// The services whose state is lost if this cluster has replaced another one.
     #[must_use]
     pub fn possibly_lost_services(&self) -> Vec<&ServiceName> {
-        let is_lost =
-            |service: &Service| !service.was_deployed_on_request() && service.stopped().is_none();
+        let is_lost = |service: &Service| {
+            !self.was_deployed_on_request(service) && service.stopped().is_none()
+        };
         let services = self.own_services().filter(|(_, service)| is_lost(service));
         services.map(|(name, _)| name).collect()
     }
@@ -65,40 +66,40 @@ impl Fleet {
     /// Whether the origin may become [`Origin::Established`] without the cloud's answer.
     #[must_use]
     pub fn may_establish(&self, now: WallTime) -> bool {
-        // The hosts of another group may still arrive, and bring more services.
-        let age = |formed: WallTime| Duration::from_millis(now.0.saturating_sub(formed.0));
-        let is_new = self.last_evicted == Revision::default()
-            && self.formed_at().is_some_and(|formed| age(formed) < GROUP_START);
-        if is_new {
+        let has_all_events = self.last_evicted == Revision::default();
+        if self.origin == Origin::Established {
             return false;
         }
-        match self.origin {
-            Origin::Unknown => {
-                self.own_services().any(|(_, service)| service.was_deployed_on_request())
-            }
-            Origin::Replacement => self.possibly_lost_services().is_empty(),
-            Origin::Established => false,
+        // The cloud cannot help a fleet in use that no longer knows when it has formed.
+        if self.origin == Origin::Unknown && !has_all_events {
+            return self.own_services().any(|(_, service)| self.was_deployed_on_request(service));
         }
+
+        // In the first hour, the hosts of another group may still arrive with more services.
+        let age = |formed: WallTime| Duration::from_millis(now.0.saturating_sub(formed.0));
+        let is_new = has_all_events && self.formed_at().is_none_or(|at| age(at) < GROUP_START);
+        !is_new && self.possibly_lost_services().is_empty()
     }
 
     fn own_services(&self) -> impl Iterator<Item = (&ServiceName, &Service)> {
         self.listed_services().filter(|(name, _)| !name.is_system())
     }
-}
 
-impl Service {
     /// Whether the service has a release, and has had a rollout that an operator requested. A
     /// channel's rollouts and automatic rollbacks do not count, because they also follow an
     /// unnoticed loss.
-    fn was_deployed_on_request(&self) -> bool {
-        let rollouts = || self.rollouts().values();
-        let began_empty = rollouts().next().is_some_and(|first| first.before.is_none());
+    fn was_deployed_on_request(&self, service: &Service) -> bool {
+        let rollouts = || service.rollouts().values();
+        // The history may have lost the first rollout.
+        let is_empty_cluster = self.origin == Origin::Replacement && !self.has_adopted;
+        let began_empty =
+            rollouts().next().is_some_and(|first| is_empty_cluster || first.before.is_none());
         let has_only_followed = began_empty
             && rollouts().all(|rollout| {
                 rollout.by.name.starts_with(Operator::CHANNEL_PREFIX)
                     || rollout.by.name == Operator::PROBATION
                     || matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. })
             });
-        self.last_completed().is_some() && !has_only_followed
+        service.last_completed().is_some() && !has_only_followed
     }
 }

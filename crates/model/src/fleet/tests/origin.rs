@@ -61,15 +61,16 @@ fn hosts_of_another_group_may_bring_lost_services_in_the_first_hour() {
 }
 
 #[test]
-fn only_a_new_or_unused_cluster_needs_the_clouds_answer() {
+fn clouds_answer_is_needed_while_a_service_may_be_lost() {
     let mut fixture = Fixture::undeployed(0);
     enrol_with(&mut fixture, 1, "api");
+    fixture.deploy("a");
     assert!(fixture.fleet.needs_origin(FIRST_HOUR) && fixture.fleet.needs_origin(LATER));
 
-    fixture.deploy("a");
-    assert!(fixture.fleet.needs_origin(FIRST_HOUR));
+    // The age of a fleet that has evicted events is unknown.
+    fixture.fleet.last_evicted = Revision(1);
     assert!(!fixture.fleet.needs_origin(LATER) && fixture.fleet.may_establish(LATER));
 
     set_origin(&mut fixture, Origin::Established);
-    assert!(!fixture.fleet.needs_origin(FIRST_HOUR) && !fixture.fleet.may_establish(LATER));
+    assert!(!fixture.fleet.needs_origin(LATER) && !fixture.fleet.may_establish(LATER));
 }
