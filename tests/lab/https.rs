@@ -12,7 +12,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use anyhow::{Context, Result, ensure};
@@ -30,6 +30,11 @@ pub(crate) const ROOT_CERTIFICATE: &str = "root.crt";
 
 const POST: &[&str] = &["--data", "a=1"];
 const THINK_TIME: Duration = Duration::from_millis(50);
+/// A script that prints the time of each reload of Caddy, in seconds since the Unix epoch.
+const RELOAD_TIMES: &str = r#"journalctl --sync; journalctl --all --unit caddy |
+    sed -n 's/.*"ts":\([0-9.]*\),.*"msg":"load complete".*/\1/p'"#;
+/// How far a request may be from the logged end of a reload, and still belong to it.
+const RELOAD_MARGIN: Duration = Duration::from_millis(500);
 /// A script that indexes the packages in the current directory, and makes it the host's only apt
 /// source.
 const REPOSITORY: &str = r#"
@@ -171,8 +176,10 @@ impl Internet {
             let url = format!("https://{DOMAIN}{path}");
             thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
+                    let began = SystemTime::now();
                     let result = request(&root, &url, options).map_err(|error| error.to_string());
-                    results.lock().expect("lock poisoned").push(result);
+                    let visit = Visit { began, ended: SystemTime::now(), result };
+                    results.lock().expect("lock poisoned").push(visit);
                     thread::sleep(THINK_TIME);
                 }
             })
@@ -229,20 +236,62 @@ fn request(root: &str, url: &str, options: &[&str]) -> Result<String> {
     net::run(&[&curl, options].concat())
 }
 
+/// One request of a [`SiteLoad`].
+struct Visit {
+    began: SystemTime,
+    ended: SystemTime,
+    result: Result<String, String>,
+}
+
 pub(crate) struct SiteLoad {
     threads: Vec<JoinHandle<()>>,
-    results: Arc<Mutex<Vec<Result<String, String>>>>,
+    results: Arc<Mutex<Vec<Visit>>>,
     stop: Arc<AtomicBool>,
 }
 
 impl SiteLoad {
-    /// Asserts that all requests since the last call succeeded. `reloads` is the number of Caddy
-    /// reloads in that time: each reload may drop one connection per client.
-    pub(crate) fn assert_no_failures(&self, step: &str, reloads: usize) -> Result<()> {
+    /// Asserts that all requests since the last call succeeded.
+    pub(crate) fn assert_no_failures(&self, step: &str) -> Result<()> {
+        self.assert_failures(step, 0, &[])
+    }
+
+    /// Like [`Self::assert_no_failures`], for a step that reloads Caddy. Each reload may fail one
+    /// request per client. It may drop the connection. It also cancels the old configuration's
+    /// health checks, so a request on an open connection may find no host, and get 503.
+    pub(crate) fn assert_only_reloads_failed(
+        &self,
+        user: &Workstation,
+        step: &str,
+        reloads: usize,
+    ) -> Result<()> {
+        let mut reload_times = Vec::new();
+        // A host that is off has no log.
+        for log in (0..user.hosts.len()).filter_map(|host| user.shell(host, RELOAD_TIMES).ok()) {
+            for line in log.lines() {
+                reload_times.push(UNIX_EPOCH + Duration::from_secs_f64(line.parse()?));
+            }
+        }
+        ensure!(!reload_times.is_empty(), "{step}: Caddy has logged no reload");
+        self.assert_failures(step, reloads, &reload_times)
+    }
+
+    fn assert_failures(&self, step: &str, reloads: usize, times: &[SystemTime]) -> Result<()> {
         let results = std::mem::take(&mut *self.results.lock().expect("lock poisoned"));
-        let errors: Vec<_> =
-            results.iter().flatten().filter(|response| !response.ends_with(" 200")).collect();
-        let dropped: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+        let mut errors = Vec::new();
+        let mut dropped = Vec::new();
+        let mut are_explained = true;
+        for Visit { began, ended, result } in &results {
+            match result {
+                Ok(response) if response.ends_with(" 200") => (),
+                Ok(response) => {
+                    let span = *began - RELOAD_MARGIN..*ended + RELOAD_MARGIN;
+                    are_explained &=
+                        response.ends_with(" 503") && times.iter().any(|time| span.contains(time));
+                    errors.push(response);
+                }
+                Err(error) => dropped.push(error),
+            }
+        }
         println!(
             "figures: {step}: {} requests, {} errors, {} dropped",
             results.len(),
@@ -251,7 +300,7 @@ impl SiteLoad {
         );
         ensure!(!results.is_empty(), "{step}: no request was made");
         ensure!(
-            errors.is_empty() && dropped.len() <= reloads * self.threads.len(),
+            are_explained && errors.len() + dropped.len() <= reloads * self.threads.len(),
             "{step}: {errors:?} {dropped:?}"
         );
         Ok(())

@@ -69,7 +69,7 @@ async fn bare_host_serves_https_through_rollouts() -> Result<()> {
         }
         fs::write(user.home.join("page.html"), "Back at noon")?;
         user.setup("--maintenance-page page.html", 0).await?;
-        load.assert_no_failures("two rollouts on one host", 0)?;
+        load.assert_no_failures("two rollouts on one host")?;
         internet.judge(user, Visitors::Served).await?;
         drop(load);
 
@@ -196,9 +196,9 @@ async fn site_is_added_to_an_existing_caddy() -> Result<()> {
         let load = internet.start_load();
         assert_contains(&user.cli("push ./moved --wait", 5).await?, &["deployinator setup --service web --port 9000"])?;
         user.setup("--service web --port 9000", 0).await?;
-        load.assert_no_failures("a new port", 1)?;
+        load.assert_only_reloads_failed(user, "a new port", 1)?;
         user.cli("push ./moved --wait", 0).await?;
-        load.assert_no_failures("the rollout to the new port", 0)?;
+        load.assert_no_failures("the rollout to the new port")?;
         drop(load);
         ensure!(internet.get(SITE)? == "moved 200" && user.shell(0, "ss -Hltn")?.contains(":9000"));
         internet.judge(user, Visitors::Served).await?;
@@ -267,7 +267,7 @@ async fn front_host_uninstalls_only_after_its_site_moves() -> Result<()> {
         let load = internet.start_load();
         user.cli_over_ssh("hosts uninstall h1 --yes", 0).await?;
         internet.judge(user, Visitors::Served).await?;
-        load.assert_no_failures("the old front host uninstalled", 1)
+        load.assert_only_reloads_failed(user, "the old front host uninstalled", 1)
     })
     .await
 }
@@ -304,11 +304,11 @@ async fn closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()
 
         let load = internet.start_load();
         user.setup("--service web --fast", 0).await?;
-        load.assert_no_failures("setup --fast", 1)?;
+        load.assert_only_reloads_failed(user, "setup --fast", 1)?;
         assert_contains(&user.cli("push ./two --wait --details", 0).await?, &["starting: beside", "web is live"])?;
         user.cli("rollback --urgent --wait", 0).await?;
         ensure!(internet.get(SITE)? == "one 200");
-        load.assert_no_failures("an update and a rollback", 0)?;
+        load.assert_no_failures("an update and a rollback")?;
         internet.judge(user, Visitors::Served).await?;
 
         firewall("tcp dport 8181 drop")?;

@@ -70,7 +70,7 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
         wait_for_title("Better shop").await?;
         user.run_script("deployinator rollback --wait", 0).await?;
         wait_for_title("Shop").await?;
-        load.assert_no_failures("an update, a bad image and a rollback", 0)?;
+        load.assert_no_failures("an update, a bad image and a rollback")?;
         internet.judge(user, Visitors::Served).await?;
         drop(load);
 

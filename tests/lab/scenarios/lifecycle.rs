@@ -53,10 +53,10 @@ async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
             &user.shell(0, "cat /etc/caddy/deployinator/web.caddy")?,
             &[&format!("{}:8080", net::address(4))],
         )?;
-        load.assert_no_failures("a new host", 1)?;
+        load.assert_only_reloads_failed(user, "a new host", 1)?;
         internet.judge(user, Visitors::Served).await?;
         user.cli("push ./two --wait", 0).await?;
-        load.assert_no_failures("a rollout on four hosts", 0)?;
+        load.assert_no_failures("a rollout on four hosts")?;
 
         // Shrink from four hosts to one. The voters go from three to one, and the last host
         // switches to blue-green updates.
@@ -65,14 +65,14 @@ async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
             &["h3 is drained"],
         )?;
         user.cli_over_ssh("hosts uninstall h2 h3 h4 --yes --delete-data", 0).await?;
-        load.assert_no_failures("three hosts uninstalled", 1)?;
+        load.assert_only_reloads_failed(user, "three hosts uninstalled", 1)?;
         ensure!(
             !user
                 .shell(0, "cat /etc/caddy/deployinator/web.caddy /etc/deployinator/*.toml")?
                 .contains("10.77.1.2")
         );
         user.cli("restart web --wait", 0).await?;
-        load.assert_no_failures("a restart on the last host", 0)?;
+        load.assert_no_failures("a restart on the last host")?;
         internet.judge(user, Visitors::Served).await?;
         drop(load);
 
@@ -99,7 +99,7 @@ async fn assert_configure_applies(user: &Workstation, load: &SiteLoad) -> Result
     for host in 0..3 {
         user.shell(host, "curl -fsS --noproxy '*' http://127.0.0.1:7401/metrics")?;
     }
-    load.assert_no_failures("a new configuration", 0)
+    load.assert_no_failures("a new configuration")
 }
 
 async fn assert_upgrade_and_downgrade(user: &Workstation, load: &SiteLoad) -> Result<()> {
@@ -137,7 +137,7 @@ async fn assert_upgrade_and_downgrade(user: &Workstation, load: &SiteLoad) -> Re
         assert_contains(&output, &["cannot run in this fleet, which is at level"])?;
         ensure!(user.snapshot()? == upgraded, "a refused run made changes");
     }
-    load.assert_no_failures("an upgrade, a downgrade and a failed upgrade", 0)
+    load.assert_no_failures("an upgrade, a downgrade and a failed upgrade")
 }
 
 /// Makes the new agent fail to start on h2, and asserts that the upgrade restores the old programs.
@@ -192,7 +192,7 @@ async fn assert_certificates_renew(user: &Workstation, load: &SiteLoad) -> Resul
     );
     fs::copy(stored.join("tls.crt"), &on_host)?;
     poll_until("the notice ends", async || (!mismatch().await?).then_some(())).await?;
-    load.assert_no_failures("new certificates", 0)
+    load.assert_no_failures("new certificates")
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -124,7 +124,7 @@ async fn root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
             &user.cli_as("bob", "history", 0).await?,
             &["warning: the certificate of h", "ca renew"],
         )?;
-        load.assert_no_failures("a new CA, a push and a renewal", 0)?;
+        load.assert_no_failures("a new CA, a push and a renewal")?;
         drop(load);
         replace_ca_without_dead_host(user).await
     })
@@ -302,12 +302,12 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         assert_contains(&recover(user, "", 5).await?, &["power it off"])?;
         assert_contains(&user.cli(&preview, 0).await?, &["rebuild the cluster", "dry run"])?;
         user.cli(&preview.replace("--dry-run", "--yes"), 0).await?;
-        load.assert_no_failures("a recovery, which reloads Caddy", 1)?;
+        load.assert_only_reloads_failed(user, "a recovery, which reloads Caddy", 1)?;
         ensure!(user.hosts[survivor].pids_of("bin/serve")? == pids, "the service was restarted");
         user.cli("push ./two --wait", 0).await?;
         let page = format!("two {SECRET} upload");
         wait_for_page(user, &internet, &page).await?;
-        load.assert_no_failures("a push", 0)?;
+        load.assert_no_failures("a push")?;
 
         // Removing the old voter revoked its access to the secrets, so it needs a new grant when it
         // returns.
@@ -322,7 +322,7 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
             &user.shell(survivor, "deployinator cluster show --output json")?,
         )?;
         ensure!(cluster["hosts"].as_array().map(Vec::len) == Some(1), "{cluster}");
-        load.assert_no_failures("the boot of the old voter", 0)?;
+        load.assert_no_failures("the boot of the old voter")?;
         take_back(user, lost).await?;
         poll_until("the old voter serves the new release", async || {
             [8080, 8180].into_iter().find(|port| {
@@ -333,7 +333,7 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         })
         .await?;
         assert_recovered(user).await?;
-        load.assert_no_failures("its return to Caddy's hosts", 1)?;
+        load.assert_only_reloads_failed(user, "its return to Caddy's hosts", 1)?;
         internet.judge(user, Visitors::Served).await?;
         drop(load);
 

@@ -57,7 +57,7 @@ async fn site_outlives_one_of_two_front_hosts() -> Result<()> {
         user.cli("watch", 0).await?;
         ensure!(internet.get(SITE)? == "two 200");
         poll_until("h2 renews", async || serial(user).ok().filter(|serial| *serial != old_serial)).await?;
-        load.assert_no_failures("a deploy and a renewal with a dead front host", 0)?;
+        load.assert_no_failures("a deploy and a renewal with a dead front host")?;
         internet.judge(user, Visitors::Served).await?;
         drop(load);
 

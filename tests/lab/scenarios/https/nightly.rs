@@ -80,7 +80,7 @@ async fn sqlite_site_fails_no_request_with_the_printed_hold() -> Result<()> {
 
         let load = internet.start_load();
         let first = user.cli("cluster backup --folder first --yes", 0).await?;
-        let control = load.assert_no_failures("backup with the default hold", 0);
+        let control = load.assert_no_failures("backup with the default hold");
         ensure!(control.is_err(), "the default hold should be too short");
         drop(load);
         assert_contains(&first, &["web was stopped for", "holds requests for only 3 s"])?;
@@ -95,7 +95,7 @@ async fn sqlite_site_fails_no_request_with_the_printed_hold() -> Result<()> {
             internet.get(SITE).ok().filter(|now| *now != before)
         })
         .await?;
-        load.assert_no_failures("backup with the printed hold", 0)?;
+        load.assert_no_failures("backup with the printed hold")?;
         ensure!(!second.contains("warning"), "{second}");
         assert_contains(&user.run_script(CHECK_ARCHIVE, 0).await?, &["('ok',) (1,)"])
     })

@@ -83,7 +83,7 @@ async fn plain_reboot_fails_no_request() -> Result<()> {
         poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
         ensure!(user.shell(1, SERVICE_PID)? == pid, "the service was restarted");
         reboot(user).await?;
-        load.assert_no_failures("a reboot with an upgraded unit", 0)?;
+        load.assert_no_failures("a reboot with an upgraded unit")?;
         internet.judge(user, Visitors::Served).await?;
 
         user.shell(
@@ -96,7 +96,7 @@ async fn plain_reboot_fails_no_request() -> Result<()> {
         user.shell(0, "systemctl start deployinatord")?;
         poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
         internet.judge(user, Visitors::Served).await?;
-        load.assert_no_failures("a reboot without a majority", 0)
+        load.assert_no_failures("a reboot without a majority")
     })
     .await
 }

@@ -41,7 +41,7 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
             .await?;
         user.run_script(code_blocks(PAGE, "Add Redis on one host")[1], 0).await?;
         user.shell(0, "redis-cli set key cached-marker; redis-cli save")?;
-        load.assert_no_failures("adding the blog and Redis", 1)?;
+        load.assert_only_reloads_failed(user, "adding the blog and Redis", 1)?;
 
         let remove =
             async |heading| user.run_script(&format!("{} --yes", code_block(PAGE, heading)?.trim()), 0).await;
@@ -87,7 +87,7 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
         ensure!(!status.contains("blog") && !status.contains("redis"), "{status}");
         ensure!(user.shell(1, "pgrep -u web")? == shop_pids, "the first application was restarted");
         internet.judge(user, Visitors::Served).await?;
-        load.assert_no_failures("removing them", 2)
+        load.assert_only_reloads_failed(user, "removing them", 2)
     })
     .await
 }
