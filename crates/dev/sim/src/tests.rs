@@ -164,6 +164,18 @@ fn outdated_slot_does_not_hide_a_stuck_host() {
 }
 
 #[test]
+fn contract_does_not_wait_for_another_applications_probation() {
+    assert_passes(
+        "--recoveries --gates --fast --probation --replay 1701091141 --items 0,1,4,6,7,10,11,26,36,41",
+    );
+}
+
+#[test]
+fn new_host_migrates_its_own_data_beside_a_lost_migration() {
+    assert_passes("--recoveries --gates --cron --replay 1701094562 --items 0,2,14,16,33,43,44,45");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

@@ -220,9 +220,14 @@ impl Probations {
                 format!("{name} has {actual:?} on probation instead of {expected:?}")
             })?;
 
-            if applied.new_lock(name).is_some_and(|lock| lock.task == Task::Contract) {
-                let mut sharing = world.scenario.sharing_database(number);
-                require(sharing.all(|it| self.watched_push(it).is_none()), || {
+            if let Some(lock) = applied.new_lock(name).filter(|lock| lock.task == Task::Contract) {
+                // Another application may have taken a partner's name, and has its own database.
+                let database = world.database_of(number, &lock.release.id);
+                let shares_database = |watch: &Watch| {
+                    let mut services = watch.services.iter();
+                    services.any(|service| world.database_of(*service, &watch.release) == database)
+                };
+                require(!self.running.iter().any(shares_database), || {
                     format!("{name} runs a contract during a probation")
                 })?;
             }

@@ -80,6 +80,15 @@ impl TaskRun {
         world.exempts(Exception::NoLedger, earlier.cluster < self.cluster && lacks_ledger)
     }
 
+    /// Whether both runs migrate only their own hosts, and the lock of the earlier one was lost with
+    /// the log. A new host then does not wait for that run.
+    fn has_other_data(&self, world: &World, earlier: &Self) -> bool {
+        let are_separate = self.per == MigratePer::Host
+            && earlier.per == MigratePer::Host
+            && self.instance.host != earlier.instance.host;
+        world.exempts(Exception::OtherHostsData, earlier.cluster < self.cluster && are_separate)
+    }
+
     fn repeats(&self, earlier: &Self) -> bool {
         let (release, other) = (&self.lock.release, &earlier.lock.release);
         let is_per_host = [self.per, earlier.per].contains(&MigratePer::Host);
@@ -259,7 +268,10 @@ impl Facts {
                 if run.repeats(earlier) && !earlier.is_resolved && !run.cannot_know(world, earlier)
                 {
                     "again"
-                } else if earlier.is_running(world) && earlier.must_run_alone(world) {
+                } else if earlier.is_running(world)
+                    && earlier.must_run_alone(world)
+                    && !run.has_other_data(world, earlier)
+                {
                     "while another program runs"
                 } else {
                     continue;
