@@ -152,6 +152,18 @@ async fn return_to_service_prints_no_stale_reason() {
 }
 
 #[tokio::test]
+async fn start_without_a_release_does_not_claim_to_be_in_service() {
+    let mut status = fleet::status();
+    let web = &mut status.services[0];
+    (web.completed, web.active) = (None, None);
+    web.hosts.iter_mut().for_each(|host| (host.current, host.change) = (None, None));
+    let output =
+        run(&[&agent_with_statuses(vec![status]).await], &["start", "web", "--wait"]).await;
+    assert_contains(&output, &["has no release yet", "deployinator push RELEASE web --wait"]);
+    assert!(!output.out.contains("in service"), "{}", output.out);
+}
+
+#[tokio::test]
 async fn removal_of_a_host_names_the_data_of_removed_services() {
     let mut status = fleet::status();
     status.removals.push(Removal {

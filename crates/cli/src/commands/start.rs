@@ -16,15 +16,25 @@ use super::{
 };
 use crate::{args::Start, failure::Failure, render::Done};
 
+/// A service's state before the command.
+#[derive(Clone, Copy)]
+enum State {
+    Stopped,
+    Running,
+    Undeployed,
+}
+
 pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failure> {
     let services = context.select_defined(&args.service_arg).await?;
     let mut running = Vec::new();
+    let mut undeployed = Vec::new();
     let statuses = context.service_statuses(&services).await?;
     for service in &services {
         let Some(before) = statuses.iter().find(|it| it.service == service.as_str()) else {
             continue;
         };
         running.extend(before.stopped.is_none().then(|| service.clone()));
+        undeployed.extend(has_no_release(before).then(|| service.clone()));
         let Some(effect) = effect_after_restore(before) else { continue };
         let rollback = Rollback::of(context.client.status(None).await?.rollback_group(before));
         context.printer.notice(&format!(
@@ -35,10 +45,20 @@ pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failur
         }
     }
     for_each(&services, async |service| {
-        start(context, &service, running.contains(&service), &args).await
+        let state = if undeployed.contains(&service) {
+            State::Undeployed
+        } else if running.contains(&service) {
+            State::Running
+        } else {
+            State::Stopped
+        };
+        start(context, &service, state, &args).await
     })
     .await?;
     for_each(&services, async |service| {
+        if undeployed.contains(&service) {
+            return Ok(0);
+        }
         wait_for_service(context, service, &args.wait, Goal::In).await
     })
     .await
@@ -47,22 +67,32 @@ pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failur
 async fn start(
     context: &mut Context,
     service: &ServiceName,
-    was_running: bool,
+    state: State,
     args: &Start,
 ) -> Result<u8, Failure> {
     let request =
         ServiceRequest { service: service.to_string(), by: Some(operator(args.by.clone()).into()) };
     let revision = context.client.operate(Operation::Start(request)).await?;
-    let text = if was_running {
-        "was not stopped"
-    } else {
-        "is starting on all hosts that are not drained"
+    let check = format!("check its hosts: `deployinator status {service}`");
+    let (text, next) = match state {
+        State::Stopped => ("is starting on all hosts that are not drained", check),
+        State::Running => ("was not stopped", check),
+        State::Undeployed => (
+            "has no release yet, so nothing starts",
+            format!("push one: `deployinator push RELEASE {service} --wait`"),
+        ),
     };
     let done = Done::for_service("start", service.clone(), revision)
         .line(format!("{service} {text}"))
-        .next(format!("check its hosts: `deployinator status {service}`"));
+        .next(next);
     context.printer.done(&done);
     Ok(0)
+}
+
+fn has_no_release(status: &ServiceStatus) -> bool {
+    status.completed.is_none()
+        && status.active.is_none()
+        && status.hosts.iter().all(|host| host.current.is_none())
 }
 
 fn effect_after_restore(status: &ServiceStatus) -> Option<String> {
