@@ -104,7 +104,7 @@ pub enum Warning {
     )]
     NoRollbackWithSecrets { service: ServiceName },
     #[error(
-        "if this release fails its probation, {service} is not rolled back: the current release has not passed its own, and secrets or the schema have changed since the one before. To allow that rollback, wait before a push: `deployinator watch {service} --until stable`"
+        "if this release fails its probation, {service} is not rolled back: the current release has not passed its own, and secrets or the database have changed since the one before. If the current release works, you can wait for the end of its probation before a push: `deployinator watch {service} --until stable`"
     )]
     NoRollbackPastCurrent { service: ServiceName },
     #[error(
