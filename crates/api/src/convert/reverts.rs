@@ -1,7 +1,7 @@
 //! Converts rollback requests, and describes their plans.
 
 use model::{
-    Release,
+    Release, RolloutId,
     advice::Rollback,
     fleet::{
         MigrationState, Mutation, Operator, Request, Revert, RevertAction, RevertInput, RevertPlan,
@@ -91,6 +91,7 @@ impl v1::RevertPlan {
                 .chain(dropped_warnings(plan))
                 .chain(abort_advice(plan).filter(|_| request.is_plain()))
                 .chain(database_effects(plan))
+                .chain(downtime_warning(plan))
                 .chain(secrets_warning(plan, &kept_secrets))
                 .collect(),
             kept_secrets,
@@ -317,6 +318,21 @@ fn database_effects(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<St
         .contract_warning(input.name, to, false)
         .filter(|_| matches!(action, RevertAction::RollBack(_)));
     migration.into_iter().chain(contract.map(|warning| warning.to_string())).collect()
+}
+
+/// Without `[schema]`, only the operator can tell whether the target still fits the database.
+fn downtime_warning(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Option<String> {
+    let (RevertAction::RollBack(to) | RevertAction::Deploy(to)) = action else { return None };
+    let had_downtime = |crossed: &v1::CrossedMigration| {
+        let rollout = input.service.rollouts().get(&RolloutId(crossed.rollout));
+        rollout.is_some_and(|rollout| rollout.downtime.irreversible)
+    };
+    crossed_migrations(input.service, to).iter().any(had_downtime).then(|| {
+        format!(
+            "a migration with downtime has run since {0}, so {0} may not work with the database",
+            to.id
+        )
+    })
 }
 
 fn already_undone(input: &RevertInput<'_>) -> Option<String> {

@@ -159,6 +159,22 @@ async fn skipped_generation_needs_downtime() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn rollback_warns_of_a_downtime_without_a_schema() -> Result<()> {
+    const WARNING: &str = "may not work with the database";
+    let fixture = start_fleet(TestFleet::new(1).await?).await?;
+    for name in ["first", "second"] {
+        push(&fixture, &fixture.release(&Recipe::good(name))?, "web").await?;
+    }
+    let output = run_ok(&fixture, &[0], "rollback --dry-run").await?;
+    assert!(output.contains("It is not undone") && !output.contains(WARNING), "{output}");
+
+    let source = fixture.release(&Recipe::good("third"))?;
+    run_ok(&fixture, &[0], &format!("push {source} --downtime --wait")).await?;
+    expect_exit(&fixture, &[], 0, "rollback --dry-run", (0, WARNING)).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn silent_host_holds_a_downtime_and_a_contract() -> Result<()> {
     let mut fixture = start_fleet(TestFleet::new(3).await?).await?;
     push(&fixture, &release(&fixture, 1, 0)?, "web").await?;
