@@ -176,6 +176,13 @@ fn new_host_migrates_its_own_data_beside_a_lost_migration() {
 }
 
 #[test]
+fn operator_leaves_a_rollback_whose_target_a_restore_has_undone() {
+    assert_passes(
+        "--recoveries --gates --cron --data --replay 1701101981 --items 0,4,10,46,50,56,73",
+    );
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

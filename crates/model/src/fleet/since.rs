@@ -196,3 +196,5 @@ pub const JOINT_DOWNTIME_REVIEWS: u32 = 8;
 pub const OUTDATED_SLOTS: u32 = 8;
 /// The fleet records whether its cluster has replaced a lost one.
 pub const ORIGINS: u32 = 8;
+/// `abort --leave` ends a rollback after a downtime, if a restore has ruled out its way back.
+pub const UNDONE_ROLLBACKS: u32 = 8;

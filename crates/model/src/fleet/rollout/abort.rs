@@ -5,7 +5,7 @@ use crate::{
     RolloutId,
     fleet::{
         EventKind, Operator, Outcome, Refusal, Rejection, Reply, RolloutKind,
-        context::ServiceContext,
+        context::ServiceContext, since,
     },
 };
 
@@ -26,7 +26,11 @@ impl ServiceContext<'_> {
     /// schema floor, only the open rollout prevents new hosts from starting the old release.
     fn check_may_leave(&self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        let has_revert_path = rollout.is_protected() || self.check_may_roll_back(id).is_ok();
+        // No new host starts a release whose migration a restore has undone.
+        let is_undone = self.level >= since::UNDONE_ROLLBACKS
+            && rollout.before.as_ref().is_some_and(|it| self.service.is_migration_undone(it));
+        let has_revert_path =
+            (rollout.is_protected() && !is_undone) || self.check_may_roll_back(id).is_ok();
         if rollout.downtime.irreversible
             && rollout.before.is_some()
             && has_revert_path

@@ -81,6 +81,27 @@ fn rollback_of_one_service_leaves_no_partner_stopped() {
 }
 
 #[test]
+fn rollback_can_be_left_if_a_restore_has_undone_both_releases() {
+    let mut fixture = Fixture::new();
+    fixture.submit(WEB, push(plain_release("m1")));
+    fixture.hanging_action = "h2 m2";
+    fixture.submit(WEB, push_with(plain_release("m2"), &[], true));
+    let rollback = Revert { to: Some(plain_release("m1").id), ..Revert::default() };
+    fixture.harness.submit(&name(WEB), Request::Revert(rollback));
+    fixture.harness.submit(&name(WEB), Request::Pause);
+    fixture.hanging_action = "";
+    fixture.run();
+    let leave = Request::Abort { leave: true };
+    assert_eq!(fixture.expect_refusal(WEB, leave.clone()), Rejection::LeaveAfterMigration.into());
+
+    let undo = vec![plain_release("m1").id];
+    fixture.submit(WEB, Request::SetSchema { generation: 0, undo, keep_migrations: false });
+    assert!(fixture.expect_refusal(WEB, ABORT).to_string().contains("abort --leave"));
+    assert_eq!(fixture.submit(WEB, leave), "");
+    assert_eq!(fixture.enrol(4, WEB, false), "", "a new host must not start the undone release");
+}
+
+#[test]
 fn rollback_does_not_wait_for_equal_configurations() {
     let mut fixture = running_b();
     let mut edited = enrolment(2, WEB, false);
