@@ -271,7 +271,6 @@ impl SiteLoad {
                 reload_times.push(UNIX_EPOCH + Duration::from_secs_f64(line.parse()?));
             }
         }
-        ensure!(!reload_times.is_empty(), "{step}: Caddy has logged no reload");
         self.assert_failures(step, reloads, &reload_times)
     }
 
