@@ -96,8 +96,13 @@ async fn restored_voter_keeps_serving_without_a_move() -> Result<()> {
     run_ok(&fixture, &[0], "restart --wait").await?;
 
     restore(&mut fixture, 0)?;
+    // A starting agent has other short-lived processes in its state directory.
+    let pid = poll_until("h1 has started the service's program", async || {
+        let pid = service_pid(&fixture.fleet.agents[0]).ok()?;
+        (fs::read_to_string(format!("/proc/{pid}/comm")).ok()? == "sleep\n").then_some(pid)
+    })
+    .await?;
     wait_until_only(&fixture, 0).await?;
-    let pid = service_pid(&fixture.fleet.agents[0])?;
     wait_for_output(&fixture, "status", "cluster recover --lost h1").await?;
     run_ok(&fixture, &[0, 1], "cluster recover --lost h1 --reason test --yes").await?;
     poll_until("the check passes", async || run_ok(&fixture, &[0], "status --check").await.ok())
