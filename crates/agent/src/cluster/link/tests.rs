@@ -43,16 +43,16 @@ async fn retry_of_a_forgotten_proposal_returns_answer_lost() {
 
     let before = link.node().status().borrow().last_log;
     offline.store(true, Ordering::Release);
-    let proposer = link.clone();
-    let proposal = tokio::spawn(async move { proposer.submit(&command, TEST_TIMEOUT).await });
-    let mut status = link.node().status();
-    let appended = timeout(TEST_TIMEOUT, status.wait_for(|status| status.last_log > before)).await;
-    drop(appended.expect("the proposal was not appended").unwrap());
-    // The first attempt must time out, so that its result is unknown.
-    tokio::time::sleep(CALL_TIMEOUT).await;
-    offline.store(false, Ordering::Release);
-
-    let result = proposal.await.unwrap();
+    let end_outage = async {
+        let mut status = link.node().status();
+        let appended = timeout(TEST_TIMEOUT, status.wait_for(|status| status.last_log > before));
+        drop(appended.await.expect("the proposal was not appended").unwrap());
+        tokio::time::sleep(CALL_TIMEOUT).await;
+        offline.store(false, Ordering::Release);
+    };
+    // The first attempt has the earlier deadline and is polled first, so it has always timed out
+    // when the outage ends.
+    let (result, ()) = tokio::join!(biased; link.submit(&command, TEST_TIMEOUT), end_outage);
     assert!(matches!(result, Err(LinkError::AnswerLost { .. })), "{result:?}");
 }
 
