@@ -183,6 +183,11 @@ fn operator_leaves_a_rollback_whose_target_a_restore_has_undone() {
 }
 
 #[test]
+fn recovery_completes_once_a_full_disk_has_room_for_its_checkpoints() {
+    assert_passes("--recoveries --replay 1701107039 --items 0,1,3,4,5,6,8,10,11,12,15,17,19,21,22");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

@@ -374,7 +374,9 @@ impl World {
         let Some(agent) = &mut self.hosts[host].agent else { return };
         // Some members lag, so each run of an agent ignores states older than the newest that it
         // has seen.
-        if !agent.enrolled || agent.view.is_some_and(|view| assignment.revision <= view) {
+        let is_retry = agent.view == Some(assignment.revision) && agent.unsaved.is_some();
+        let is_seen = agent.view.is_some_and(|view| assignment.revision <= view) && !is_retry;
+        if !agent.enrolled || is_seen {
             return;
         }
         agent.view = Some(assignment.revision);

@@ -213,7 +213,10 @@ impl World {
             Item::PowerLost { host, .. } | Item::Rebuilt { host, .. } => self.restore_power(host),
             Item::AgentFrozen { host, .. } => self.end_stall(host, false),
             Item::HostFrozen { host, .. } => self.end_stall(host, true),
-            Item::DiskFull { host, .. } => self.hosts[host].disk_full -= 1,
+            Item::DiskFull { host, .. } => {
+                self.hosts[host].disk_full -= 1;
+                self.retry_checkpoints(host);
+            }
             Item::StoreEmpty { host, .. } => self.hosts[host].store_empty -= 1,
             Item::StoreSlow { host, .. } => self.hosts[host].store_slow -= 1,
             Item::CannotProbe { service, host, .. } => self.hosts[host].probe_faults[service] -= 1,

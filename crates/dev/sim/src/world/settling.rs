@@ -317,6 +317,12 @@ impl World {
             "the fleet has not settled; holds: {}",
             holds.unwrap_or_else(|| "no leader".into())
         );
+        if !self.is_database_settled() {
+            text.push_str("; a migration or a contract is outstanding");
+        }
+        if !self.is_recovery_complete() {
+            text.push_str("; the recovery is incomplete");
+        }
         if let Some(job) = p24_jobs::overdue_job(self) {
             text.push_str(&format!("; the job {job} has not run"));
         }

@@ -7,8 +7,10 @@ use model::{
 
 use crate::{
     HostIndex, ServiceIndex,
-    world::{Origin, World},
+    world::{Origin, SimEvent, World},
 };
+
+const SAVE_RETRY_MS: u64 = 5000;
 
 impl World {
     pub(super) fn ledger_incarnation(&self, host: HostIndex) -> Option<Incarnation> {
@@ -67,6 +69,14 @@ impl World {
             enrolment.migrated.clear();
             enrolment.migrated_before.clear();
             enrolment.holdings.clear();
+        }
+    }
+
+    /// An agent repeats a failed save, even if the log has no new entry.
+    pub(in crate::world) fn retry_checkpoints(&mut self, host: HostIndex) {
+        let agent = self.hosts[host].agent.as_ref();
+        if agent.is_some_and(|agent| agent.unsaved.is_some()) {
+            self.schedule(SAVE_RETRY_MS, SimEvent::DeliverState { host });
         }
     }
 
