@@ -183,6 +183,11 @@ fn operator_leaves_a_rollback_whose_target_a_restore_has_undone() {
 }
 
 #[test]
+fn repeated_push_repairs_a_host_that_got_stuck_before_a_restore() {
+    assert_passes("--recoveries --gates --probation --replay 1701109171 --items 2,7,11,38,64,65");
+}
+
+#[test]
 fn recovery_completes_once_a_full_disk_has_room_for_its_checkpoints() {
     assert_passes("--recoveries --replay 1701107039 --items 0,1,3,4,5,6,8,10,11,12,15,17,19,21,22");
 }

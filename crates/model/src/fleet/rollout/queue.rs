@@ -27,9 +27,14 @@ impl ServiceContext<'_> {
                     && host_service.change.as_ref().is_some_and(|change| {
                         matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck)
                     });
+                // Without a slot, the log may not even know the release that the host is stuck on.
+                let is_stuck = self.level >= since::OUTDATED_SLOTS
+                    && host_service.was_stuck
+                    && host_service.parked.is_none();
                 (same(host_service.current.as_ref())
                     && !host_service.needs_repair(false)
-                    && !has_failed)
+                    && !has_failed
+                    && !is_stuck)
                     || host_service.excluded.is_some()
                     || host_service.stands_by
             });
