@@ -199,7 +199,7 @@ impl ServiceContext<'_> {
         let service = &*self.service;
         let is_per_host = |it: &Release| it.data_mode(self.name) == Some(DataMode::PerHost);
         let mut running = self.members().filter_map(|(_, it)| it.current.as_ref());
-        let push = service.rollouts().values().next_back().filter(|it| it.deploys_new_code());
+        let push = self.rollouts_newest_first().next().filter(|it| it.deploys_new_code());
         let is_intended = push.and_then(|it| it.target.as_ref()).is_some_and(is_per_host)
             || self.members().all(|(_, it)| !it.stands_by);
 

@@ -13,6 +13,20 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
+    /// Leaves out an undo that a queued push has waited for, because that push has a lower id, but
+    /// has completed later.
+    pub(in crate::fleet) fn rollouts_newest_first(&self) -> impl Iterator<Item = &Rollout> {
+        let current = self.service.last_completed().map(|release| &release.id);
+        let is_outdated_undo = move |rollout: &Rollout| {
+            self.level >= since::QUEUED_PUSHES
+                && rollout.is_undo()
+                && rollout.outcome() == Some(&Outcome::Completed)
+                && rollout.target.as_ref().map(|release| &release.id) != current
+        };
+        let rollouts = self.service.rollouts().values().rev().map(AsRef::as_ref);
+        rollouts.filter(move |rollout| !is_outdated_undo(rollout))
+    }
+
     /// The rollout that already targets this release: queued, active, or completed with no host
     /// left to update.
     pub(in crate::fleet) fn existing_rollout_to(&self, release: &Release) -> Option<RolloutId> {
@@ -38,16 +52,8 @@ impl ServiceContext<'_> {
                     || host_service.excluded.is_some()
                     || host_service.stands_by
             });
-            // A queued push is older than the undo that it waits for, but completes later.
-            let is_outdated_undo = |rollout: &Rollout| {
-                self.level >= since::QUEUED_PUSHES
-                    && rollout.is_undo()
-                    && !same(rollout.target.as_ref())
-                    && same(self.service.last_completed())
-            };
-            let rollouts = self.service.rollouts().values().rev();
-            let mut completed = rollouts.filter(|rollout| !is_outdated_undo(rollout));
-            let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
+            let mut rollouts = self.rollouts_newest_first();
+            let last = rollouts.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
             return (all_on_target
                 && !self.service.is_migration_undone(release)
                 && !self.service.is_irreversible()
