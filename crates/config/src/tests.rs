@@ -39,6 +39,7 @@ fn example_parses_to_expected_settings() {
         host: host.parse().unwrap(),
         address: address(at),
         zone: Some(zone.into()),
+        group: None,
         launched,
         state: ListedState::Present,
     };

@@ -17,6 +17,8 @@ pub struct ListedHost {
     pub address: SocketAddr,
     /// Failure domain, when known.
     pub zone: Option<String>,
+    /// The cloud's group that replaces this host, if it is in one.
+    pub group: Option<String>,
     /// Launch order: lower is older. A static list uses its own order.
     pub launched: u64,
     pub state: ListedState,

@@ -23,8 +23,8 @@ pub trait Lifecycle: Send + Sync + 'static {
     /// Whether the host's group is meant to have no instances, so that none will replace this one.
     async fn is_scaled_to_zero(&self) -> Result<bool, Fault>;
 
-    /// When the host's group was created, in seconds since 1970. `None` if it is in no group.
-    async fn group_created(&self) -> Result<Option<u64>, Fault>;
+    /// When the group of a listed host was created, in seconds since 1970.
+    async fn group_created(&self, group: &str) -> Result<u64, Fault>;
 }
 
 /// Delays this host's launch or termination.

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use demo::{
-    cloud::{Cloud, fast_group_options},
+    cloud::{Cloud, TAG, fast_group_options},
     releases::{Defect, Recipe},
 };
-use fakeaws::{Fault, FaultKind, ScalingOptions, TerminationHook};
+use fakeaws::{Fault, FaultKind, SCALING_TAG, ScalingOptions, TerminationHook};
 use tests::{TestFleet, expect_exit, policy, poll_until, run_ok, wait_for_output};
 
 use super::scaling::add_to_scaling_group;
@@ -99,6 +99,23 @@ async fn check_passes_once_the_unused_service_is_stopped() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn check_passes_before_the_first_push_to_a_new_group() -> Result<()> {
     let (_cloud, fixture) = start_in_group(Duration::from_secs(600)).await?;
-    wait_for_log(&fixture, "recorded the cluster's origin").await?;
+    wait_for_log(&fixture, "read the age of a group").await?;
     expect_exit(&fixture, &[], 0, "status --check", (0, "not deployed yet")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_in_a_new_group_reports_the_loss_of_an_older_group() -> Result<()> {
+    let (cloud, mut fixture) = start_in_group(Duration::from_secs(600)).await?;
+    wait_for_log(&fixture, "read the age of a group").await?;
+
+    let options = ScalingOptions { age: Duration::from_secs(86_400), ..ScalingOptions::default() };
+    cloud.control.put_scaling_group("older", &options).await?;
+    let second = fixture.fleet.add()?;
+    cloud.launch(&fixture.fleet.agents[second]).await?;
+    let tags = [TAG, (SCALING_TAG, "older")].map(|(name, value)| (name.into(), value.into()));
+    cloud.control.set_tags(&fixture.fleet.agents[second].host, &tags.into()).await?;
+    fixture.fleet.start(second)?;
+
+    wait_for_log(&fixture, "recorded the cluster's origin").await?;
+    expect_exit(&fixture, &[], 0, "status --check", (1, NOTICE)).await.map(drop)
 }

@@ -25,6 +25,8 @@ pub struct InstanceInfo {
     pub state: String,
     pub addresses: Addresses,
     pub zone: Option<String>,
+    /// The Auto Scaling group.
+    pub group: Option<String>,
     /// The first launch time, in Unix seconds.
     pub launched_secs: u64,
 }
@@ -174,6 +176,7 @@ impl Listing {
             host,
             address: SocketAddr::new(ip, self.port),
             zone: info.zone,
+            group: info.group,
             launched: info.launched_secs,
             state: ListedState::Present,
         }
@@ -192,6 +195,7 @@ impl Listing {
             host: host.clone(),
             address: last.unwrap_or(unspecified),
             zone: info.zone.clone(),
+            group: None,
             launched: info.launched_secs,
             state: ListedState::Terminated,
         };
@@ -213,6 +217,7 @@ mod tests {
             state: state.into(),
             addresses,
             zone: Some("a".into()),
+            group: None,
             launched_secs,
         }
     }

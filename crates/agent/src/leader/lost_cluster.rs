@@ -1,7 +1,7 @@
 //! Asks the cloud whether this cluster has replaced a lost one, and records the answer as the
 //! fleet's [`Origin`].
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use host::clock;
 use model::fleet::{Fleet, GROUP_START, Mutation, Origin};
@@ -18,55 +18,60 @@ use crate::{
 const QUICK_RETRIES: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// The leader's task. It needs one answer in a term, and only while a first push is missing.
+/// The leader's task. It asks about each group once in a term, and only while a first push is
+/// missing.
 pub(super) struct LostCluster {
     pub(super) link: Link,
     pub(super) leadership: Leadership,
     pub(super) inventory: Arc<dyn Inventory>,
     pub(super) cloud: Arc<dyn Lifecycle>,
-    /// The cloud's answer in this term.
-    pub(super) answer: Option<Origin>,
+    /// When each group was created, in seconds since 1970.
+    pub(super) created: BTreeMap<String, u64>,
     pub(super) retries: u32,
 }
 
 impl LostCluster {
-    /// `None` if the inventory does not list the oldest host yet.
-    async fn compare_ages(&self, fleet: &Fleet) -> Result<Option<Origin>, Fault> {
+    /// Whether a group of the listed hosts is much older than the cluster. `None` if the inventory
+    /// does not list the oldest host yet.
+    async fn has_older_group(&mut self, fleet: &Fleet) -> Result<Option<bool>, Fault> {
         let listed = self.inventory.list().await?;
         let oldest = listed.iter().find(|entry| Some(&entry.host) == fleet.oldest_host());
         let Some(oldest) = oldest else { return Ok(None) };
-        // This host is in no group, but a later leader may be in one.
-        let Some(created) = self.cloud.group_created().await? else {
-            return Ok(Some(Origin::Unknown));
-        };
-        // The group's first hosts may form their cluster late, or be replaced after they formed it.
-        let formed = fleet.formed_at().map_or(u64::MAX, |at| at.0 / 1000);
-        if oldest.launched.min(formed) > created + GROUP_START.as_secs() {
-            Ok(Some(Origin::Replacement))
-        } else {
-            Ok(Some(Origin::Established))
+        // A group's first hosts may form their cluster late, or be replaced after they formed it.
+        let formed = fleet.formed_at().or(fleet.events.front().map(|event| event.at));
+        let began = oldest.launched.min(formed.map_or(u64::MAX, |at| at.0 / 1000));
+
+        for group in listed.iter().filter_map(|entry| entry.group.as_ref()) {
+            if !self.created.contains_key(group) {
+                let created = self.cloud.group_created(group).await?;
+                info!(group, created, "read the age of a group");
+                self.created.insert(group.clone(), created);
+            }
+            if began > self.created[group] + GROUP_START.as_secs() {
+                return Ok(Some(true));
+            }
         }
+        Ok(Some(false))
     }
 
-    async fn ask_cloud(&mut self, fleet: &Fleet) -> Result<(), String> {
-        let result = self.compare_ages(fleet).await;
-        if let Ok(Some(origin)) = result {
-            self.answer = Some(origin);
-            let is_replacement = origin == Origin::Replacement;
+    /// Like [`Self::has_older_group`], and passes the answer on to `status`.
+    async fn ask_cloud(&mut self, fleet: &Fleet) -> Result<Option<bool>, String> {
+        let result = self.has_older_group(fleet).await;
+        if let Ok(Some(is_replacement)) = result {
             self.leadership.update(|state| state.replaces_cluster = Some(is_replacement));
         } else if self.retries < QUICK_RETRIES {
             self.retries += 1;
         } else {
             // Each status would otherwise wait for a cloud that keeps failing.
-            self.leadership.update(|state| state.replaces_cluster = Some(false));
+            self.leadership.update(|state| *state.replaces_cluster.get_or_insert(false));
             sleep(RETRY_PAUSE).await;
         }
-        result.map(drop).map_err(|fault| Chain(&fault).to_string())
+        result.map_err(|fault| Chain(&fault).to_string())
     }
 
     async fn record(&self, fleet: &Fleet, origin: Origin) -> Result<(), String> {
         let mutation = Mutation::SetOrigin { origin };
-        if origin != fleet.origin && fleet.check_readable(&mutation).is_ok() {
+        if fleet.check_readable(&mutation).is_ok() {
             let command = self.link.command(mutation);
             self.link.propose_locally(&command, PROPOSAL_TIMEOUT).await.map_err(|it| it.why)?;
             info!(?origin, "recorded the cluster's origin");
@@ -82,12 +87,15 @@ impl Periodic for LostCluster {
     async fn run_once(&mut self) -> Result<(), String> {
         let fleet = self.link.node().state().borrow().clone();
         let now = clock::wall();
-        if self.answer.is_none() && fleet.needs_origin(now) {
-            self.ask_cloud(&fleet).await?;
+        if fleet.may_establish(now) {
+            return self.record(&fleet, Origin::Established).await;
         }
-        match self.answer.filter(|answer| *answer != Origin::Unknown) {
-            Some(answer) if fleet.origin == Origin::Unknown => self.record(&fleet, answer).await,
-            _ if fleet.may_establish(now) => self.record(&fleet, Origin::Established).await,
+        if !fleet.needs_origin(now) {
+            return Ok(());
+        }
+        match self.ask_cloud(&fleet).await? {
+            Some(true) => self.record(&fleet, Origin::Replacement).await,
+            Some(false) if !fleet.is_forming(now) => self.record(&fleet, Origin::Established).await,
             _ => Ok(()),
         }
     }

@@ -79,7 +79,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
                 leadership: leadership.clone(),
                 inventory: inventory.clone(),
                 cloud,
-                answer: None,
+                created: BTreeMap::new(),
                 retries: 0,
             })
         });

@@ -130,6 +130,7 @@ fn listed(fragment: HostFragment, launched: u64, sink: &Sink) -> Option<ListedHo
         host: host?,
         address: address?,
         zone: zone?,
+        group: None,
         launched,
         state: ListedState::Present,
     })

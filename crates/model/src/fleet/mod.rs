@@ -134,7 +134,7 @@ use self::{
     gates::freeze::FreezeState,
 };
 pub(crate) use self::{gates::Advance, view::View};
-use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
+use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName, time::WallTime};
 
 /// The replicated state of the fleet.
 ///
@@ -169,6 +169,9 @@ pub struct Fleet {
     /// Whether this cluster has replaced one that was lost with all its hosts.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub origin: Origin,
+    /// When this cluster formed. `None` if it had evicted events before it reached level 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    formed: Option<WallTime>,
     /// This cluster was restored from a backup, which its operator prefers to newer disks.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     prefers_log: bool,

@@ -195,7 +195,7 @@ pub const JOINT_DOWNTIME_REVIEWS: u32 = 8;
 /// A host that is stuck after a lost log is recorded even if the log has an outdated slot for it.
 /// A repeated push gives a stuck host without a slot another turn.
 pub const OUTDATED_SLOTS: u32 = 8;
-/// The fleet records whether its cluster has replaced a lost one.
+/// The fleet records when its cluster formed, and whether that has replaced a lost one.
 pub const ORIGINS: u32 = 8;
 /// `abort --leave` ends a rollback after a downtime, if a restore has ruled out its way back.
 pub const UNDONE_ROLLBACKS: u32 = 8;

@@ -104,6 +104,7 @@ mod tests {
             host: host.parse().expect("valid name"),
             address: ([127, 0, 0, 1], 7400).into(),
             zone: None,
+            group: None,
             launched: 0,
             state: ListedState::Present,
         }

@@ -23,7 +23,7 @@ use ports::{Fault, FaultKind, Inventory, ListedHost};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::Api;
+use super::{Api, scaling::group_name};
 use crate::{
     Fleet,
     error::CallError,
@@ -363,6 +363,7 @@ fn instance_info(instance: &Instance) -> Option<InstanceInfo> {
             .placement()
             .and_then(|placement| placement.availability_zone())
             .map(str::to_owned),
+        group: group_name(instance),
         launched_secs: launched.map_or(0, |time| u64::try_from(time.secs()).unwrap_or(0)),
     })
 }

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use aws_sdk_ec2::types::Instance;
 use aws_smithy_query::QueryWriter;
 use aws_smithy_types::{DateTime, date_time::Format};
 use aws_smithy_xml::decode::{Document, XmlDecodeError, try_data};
@@ -40,6 +41,12 @@ pub struct ScalingGroup {
     api: Arc<Api>,
 }
 
+/// The name of the instance's Auto Scaling group, if it has one.
+pub(super) fn group_name(instance: &Instance) -> Option<String> {
+    let tag = instance.tags().iter().find(|tag| tag.key() == Some(TAG))?;
+    tag.value().map(str::to_owned)
+}
+
 impl Session {
     /// The local instance's Auto Scaling group, if it has one.
     ///
@@ -56,12 +63,27 @@ impl Session {
             None => self.group_of(&instance).await?,
         };
         let Some(name) = name else { return Ok(None) };
+        self.group(name, instance).await.map(Some)
+    }
+
+    /// When an Auto Scaling group was created, in seconds since 1970.
+    ///
+    /// # Errors
+    /// The request failed, or the answer has no valid time.
+    pub async fn group_created(&self, name: &str) -> Result<u64, Fault> {
+        // Only lifecycle actions name an instance.
+        let group = self.group(name.to_owned(), String::new()).await?;
+        creation_time(&group.description().await?)
+    }
+
+    async fn group(&self, name: String, instance: String) -> Result<ScalingGroup, Fault> {
+        let attempted = "find the endpoint of Auto Scaling";
         let permanent = |message: String| Fault::new(FaultKind::Permanent, attempted, message);
         let region = self
             .region()
-            .ok_or_else(|| permanent("its region is unknown: set AWS_REGION".to_owned()))?;
+            .ok_or_else(|| permanent("the region is unknown: set AWS_REGION".to_owned()))?;
         let url = endpoint(&self.config, Service::AutoScaling, region).await.map_err(permanent)?;
-        Ok(Some(ScalingGroup {
+        Ok(ScalingGroup {
             name,
             instance,
             url,
@@ -69,7 +91,7 @@ impl Session {
             client: Client::new(),
             credential_cache: CredentialCache::new(self.config.credentials_provider()),
             api: self.api.clone(),
-        }))
+        })
     }
 
     /// Whether the instance's metadata shows that it is in an Auto Scaling group. This needs no API
@@ -92,10 +114,9 @@ impl Session {
         let attempted = || format!("ask for the tags of {instance}");
         let response =
             response.map_err(|error| error.into_fault(Action::DescribeInstances, attempted()))?;
-        let instances =
+        let mut instances =
             response.reservations().iter().flat_map(|reservation| reservation.instances());
-        let tag = instances.flat_map(|instance| instance.tags()).find(|tag| tag.key() == Some(TAG));
-        Ok(tag.and_then(|tag| tag.value()).map(str::to_owned))
+        Ok(instances.find_map(group_name))
     }
 
     /// Configuration warnings for the local instance's Auto Scaling group. `expected` is
@@ -137,14 +158,6 @@ impl ScalingGroup {
     /// The request failed.
     pub async fn desired_capacity(&self) -> Result<Option<usize>, Fault> {
         Ok(self.description().await?.get("DesiredCapacity").and_then(|size| size.parse().ok()))
-    }
-
-    /// When the group was created, in seconds since 1970.
-    ///
-    /// # Errors
-    /// The request failed, or the answer has no valid time.
-    pub async fn created(&self) -> Result<u64, Fault> {
-        creation_time(&self.description().await?)
     }
 
     async fn description(&self) -> Result<BTreeMap<String, String>, Fault> {

@@ -46,7 +46,7 @@ async fn run(script: &Script, fake: &str, example: &str) -> Result<Vec<String>, 
         .list()
         .await
         .map_err(|it| Chain(&it).to_string())?;
-    let format_host = |ListedHost { host, address, zone, launched, state }| {
+    let format_host = |ListedHost { host, address, zone, launched, state, .. }| {
         format!("{host} {} {} {launched} {state:?}", address.ip(), zone.as_deref().unwrap_or("-"))
     };
     Ok(listed.into_iter().map(format_host).collect())

@@ -103,7 +103,7 @@ fn parse_line(text: &str, options: &InventoryOptions) -> Result<ListedHost, Stri
     };
     // Line order cannot replace `launched`, because sources such as DNS vary the order.
     let launched = launched.as_ref().map_or(Ok(0), whole_number)?;
-    Ok(ListedHost { host, address, zone, launched, state })
+    Ok(ListedHost { host, address, zone, group: None, launched, state })
 }
 
 /// Reads `launched`. Scripts often print a Unix time with a fraction, or in quotes.

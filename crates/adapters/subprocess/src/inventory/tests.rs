@@ -46,6 +46,7 @@ async fn all_fields_are_read() {
         host: host.parse().unwrap(),
         address: address.parse().unwrap(),
         zone: None,
+        group: None,
         launched: 0,
         state,
     };

@@ -32,12 +32,8 @@ impl Lifecycle for Aws {
         Ok(group.desired_capacity().await? == Some(0))
     }
 
-    async fn group_created(&self) -> Result<Option<u64>, Fault> {
-        if !self.session.has_lifecycle_state().await? {
-            return Ok(None);
-        }
-        let Some(group) = self.session.scaling_group().await? else { return Ok(None) };
-        group.created().await.map(Some)
+    async fn group_created(&self, group: &str) -> Result<u64, Fault> {
+        self.session.group_created(group).await
     }
 
     async fn termination_hook(&self) -> Result<Option<Box<dyn lifecycle::Hook>>, Fault> {

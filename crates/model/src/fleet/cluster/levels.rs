@@ -328,6 +328,9 @@ impl Fleet {
                 context.link_related_jobs();
             }
         }
+        if reached.contains(&since::ORIGINS) {
+            self.formed = self.formed_at();
+        }
 
         writer.emit(None, None, None, EventKind::LevelRaised { level });
         Ok(Reply::Done)

@@ -2,8 +2,8 @@
 //! level 8).
 //!
 //! The new hosts have no trace of the old cluster, so their services look as if they had never been
-//! deployed. Only the cloud can tell: their group is much older than this cluster. The leader asks
-//! it, and records the answer, which then outlasts leaders and hosts.
+//! deployed. Only the cloud can tell: one of their groups is much older than this cluster. The
+//! leader asks it, and records the answer, which then outlasts leaders and hosts.
 
 use std::time::Duration;
 
@@ -49,10 +49,18 @@ impl Fleet {
         self.present().min_by_key(|(_, host)| host.enrolled).map(|(name, _)| name)
     }
 
-    /// The time of the oldest event. The cluster has formed then, or earlier if events were evicted.
+    /// When the cluster formed, if it still knows that.
     #[must_use]
     pub fn formed_at(&self) -> Option<WallTime> {
-        self.events.front().map(|event| event.at)
+        let first = self.events.front().filter(|_| self.last_evicted == Revision::default());
+        self.formed.or(first.map(|event| event.at))
+    }
+
+    /// Whether the hosts of another group may still arrive, with more services.
+    #[must_use]
+    pub fn is_forming(&self, now: WallTime) -> bool {
+        let age = |formed: WallTime| Duration::from_millis(now.0.saturating_sub(formed.0));
+        self.events.is_empty() || self.formed_at().is_some_and(|at| age(at) < GROUP_START)
     }
 
     /// Whether only the cloud can tell if services are lost.
@@ -66,19 +74,14 @@ impl Fleet {
     /// Whether the origin may become [`Origin::Established`] without the cloud's answer.
     #[must_use]
     pub fn may_establish(&self, now: WallTime) -> bool {
-        let has_all_events = self.last_evicted == Revision::default();
-        if self.origin == Origin::Established {
+        if self.origin == Origin::Established || self.is_forming(now) {
             return false;
         }
-        // The cloud cannot help a fleet in use that no longer knows when it has formed.
-        if self.origin == Origin::Unknown && !has_all_events {
+        // The cloud cannot help an upgraded fleet in use that no longer knows when it has formed.
+        if self.origin == Origin::Unknown && self.formed_at().is_none() {
             return self.own_services().any(|(_, service)| self.was_deployed_on_request(service));
         }
-
-        // In the first hour, the hosts of another group may still arrive with more services.
-        let age = |formed: WallTime| Duration::from_millis(now.0.saturating_sub(formed.0));
-        let is_new = has_all_events && self.formed_at().is_none_or(|at| age(at) < GROUP_START);
-        !is_new && self.possibly_lost_services().is_empty()
+        self.possibly_lost_services().is_empty()
     }
 
     fn own_services(&self) -> impl Iterator<Item = (&ServiceName, &Service)> {
@@ -91,7 +94,8 @@ impl Fleet {
     fn was_deployed_on_request(&self, service: &Service) -> bool {
         let rollouts = || service.rollouts().values();
         // The history may have lost the first rollout.
-        let is_empty_cluster = self.origin == Origin::Replacement && !self.has_adopted;
+        let may_be_replacement = self.origin == Origin::Replacement || self.formed.is_some();
+        let is_empty_cluster = may_be_replacement && !self.has_adopted;
         let began_empty =
             rollouts().next().is_some_and(|first| is_empty_cluster || first.before.is_none());
         let has_only_followed = began_empty

@@ -53,6 +53,7 @@ impl Fleet {
             last_evicted: _,
             predecessors: _,
             origin: _,
+            formed: _,
             prefers_log: _,
             replaced_by: _,
             outbox: _,

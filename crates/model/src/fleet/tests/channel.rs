@@ -199,7 +199,7 @@ fn unchanged_pointer_is_not_pushed_again_after_error_pages() {
 #[test]
 fn a_channels_releases_do_not_end_the_report_of_a_lost_cluster() {
     let mut fixture = Fixture::undeployed(1);
-    fixture.fleet.origin = Origin::Replacement;
+    assert_eq!(fixture.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL }), Reply::Done);
     // The history then no longer has the first release.
     for number in 0..=ROLLOUTS_KEPT {
         let name = &format!("v{number}");

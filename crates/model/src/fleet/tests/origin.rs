@@ -13,8 +13,12 @@ fn enrol_with(fixture: &mut Fixture, host: u32, service: &str) {
     assert_eq!(fixture.apply(Mutation::Enrol(enrolment)), Reply::Done);
 }
 
-fn set_origin(fixture: &mut Fixture, origin: Origin) {
+fn raise_level(fixture: &mut Fixture) {
     assert_eq!(fixture.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL }), Reply::Done);
+}
+
+fn set_origin(fixture: &mut Fixture, origin: Origin) {
+    raise_level(fixture);
     assert_eq!(fixture.apply(Mutation::SetOrigin { origin }), Reply::Done);
 }
 
@@ -67,10 +71,28 @@ fn clouds_answer_is_needed_while_a_service_may_be_lost() {
     fixture.deploy("a");
     assert!(fixture.fleet.needs_origin(FIRST_HOUR) && fixture.fleet.needs_origin(LATER));
 
-    // The age of a fleet that has evicted events is unknown.
-    fixture.fleet.last_evicted = Revision(1);
-    assert!(!fixture.fleet.needs_origin(LATER) && fixture.fleet.may_establish(LATER));
-
     set_origin(&mut fixture, Origin::Established);
     assert!(!fixture.fleet.needs_origin(LATER) && !fixture.fleet.may_establish(LATER));
+}
+
+#[test]
+fn clouds_answer_is_still_needed_after_the_first_event_is_evicted() {
+    let mut fixture = Fixture::undeployed(0);
+    enrol_with(&mut fixture, 1, "api");
+    raise_level(&mut fixture);
+    fixture.deploy("a");
+    fixture.fleet.last_evicted = Revision(1);
+    assert!(fixture.fleet.needs_origin(LATER) && !fixture.fleet.may_establish(LATER));
+    assert_eq!(fixture.fleet.formed_at(), Some(WallTime(1000)));
+}
+
+#[test]
+fn upgraded_fleet_of_unknown_age_reports_no_loss_once_it_is_in_use() {
+    let mut fixture = Fixture::undeployed(0);
+    enrol_with(&mut fixture, 1, "api");
+    fixture.fleet.last_evicted = Revision(1);
+    raise_level(&mut fixture);
+    assert!(fixture.fleet.needs_origin(LATER));
+    fixture.deploy("a");
+    assert!(!fixture.fleet.needs_origin(LATER) && fixture.fleet.may_establish(LATER));
 }
