@@ -13,15 +13,17 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// Leaves out an undo that a queued push has waited for, because that push has a lower id, but
-    /// has completed later.
+    /// Leaves out an undo that a queued push has waited for or replaced. That push has a lower id,
+    /// but ends later.
     pub(in crate::fleet) fn rollouts_newest_first(&self) -> impl Iterator<Item = &Rollout> {
         let current = self.service.last_completed().map(|release| &release.id);
         let is_outdated_undo = move |rollout: &Rollout| {
-            self.level >= since::QUEUED_PUSHES
-                && rollout.is_undo()
-                && rollout.outcome() == Some(&Outcome::Completed)
-                && rollout.target.as_ref().map(|release| &release.id) != current
+            let is_outdated = match rollout.outcome() {
+                Some(Outcome::Completed) => rollout.target.as_ref().map(|it| &it.id) != current,
+                Some(Outcome::Superseded { by }) => *by < rollout.id,
+                _ => false,
+            };
+            self.level >= since::QUEUED_PUSHES && rollout.is_undo() && is_outdated
         };
         let rollouts = self.service.rollouts().values().rev().map(AsRef::as_ref);
         rollouts.filter(move |rollout| !is_outdated_undo(rollout))

@@ -179,6 +179,24 @@ fn per_host_release_that_waited_for_a_rollback_frees_the_hosts() {
 }
 
 #[test]
+fn per_host_release_that_replaced_a_stalled_rollback_frees_the_hosts() {
+    let mut fixture = standby();
+    fixture.hanging_action = "h1 c";
+    fixture.submit(WEB, push(with_data("c", "exclusive")));
+    fixture.harness.submit(&name(WEB), push(with_data("e", "per-host")));
+    fixture.harness.submit(&name(WEB), ABORT);
+    let reason = "no host has it".into();
+    fixture.report(1, Report::NotStaged { release: plain_release("b").id, reason });
+    fixture.harness.silent.insert(h(1));
+    fixture.run();
+    fixture.report(1, Report::Staged { release: plain_release("e").id });
+    fixture.run();
+    fixture.harness.silent.clear();
+    fixture.hanging_action = "";
+    assert_eq!(fixture.run(), "h1 c, h1 e, h2 e");
+}
+
+#[test]
 fn rollback_to_per_host_does_not_start_an_old_copy() {
     let mut fixture = Fixture::new();
     remove(&mut fixture, 2);
