@@ -12,7 +12,7 @@ use super::admission::{Admission, Claim};
 use crate::{
     ApplicationName, ContractDigest, Policy, Release, RolloutId, ServiceName,
     fleet::{
-        Downtime, Operator, Provenance, Refusal, Rejection, Reply, RolloutKind, Warning,
+        Downtime, Operator, Provenance, Refusal, Rejection, Reply, RolloutKind, Service, Warning,
         context::ServiceContext, database::per_host_refusal, since,
     },
     policy::MigratePer,
@@ -227,7 +227,7 @@ impl ServiceContext<'_> {
     ) -> Result<Downtime, Refusal> {
         let view = self.view();
         let release = push.release;
-        let forced = push.options.downtime;
+        let forced = push.options.downtime && !self.only_retries_stuck_hosts(release, names);
         let will_migrate = self.service.will_migrate(release)
             && self.service.migrates_per(release) == MigratePer::Fleet;
         // A partner's policy counts too, or the first of two separate pushes would migrate while
@@ -251,6 +251,28 @@ impl ServiceContext<'_> {
             return self.inherited_downtime(push, names);
         }
         Ok(downtime)
+    }
+
+    /// Whether the push repeats a completed one, and leaves all serving hosts as they are. A retry
+    /// by CI must then not stop them.
+    fn only_retries_stuck_hosts(&self, release: &Release, names: &[ServiceName]) -> bool {
+        let view = self.view();
+        let is_same = |other: Option<&Release>| other.is_some_and(|it| it.id == release.id);
+        let is_complete = |service: &Service| {
+            is_same(service.last_completed())
+                && service.active_id().is_none()
+                && !service.will_migrate(release)
+                && service.secrets.staged().is_empty()
+        };
+        let hosts = || names.iter().flat_map(|name| view.included_hosts(name));
+
+        self.level >= since::OUTDATED_SLOTS
+            && names
+                .iter()
+                .filter_map(|name| view.find_service(name))
+                .all(|(_, it)| is_complete(it))
+            && hosts().any(|(_, it)| it.was_stuck)
+            && hosts().all(|(_, it)| it.was_stuck || is_same(it.current.as_ref()))
     }
 
     /// A later commit has the migrations of an earlier one. So if an earlier push needs a downtime

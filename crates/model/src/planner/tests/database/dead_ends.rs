@@ -90,14 +90,14 @@ fn stuck_host_that_has_lost_its_slot_still_has_a_hold() {
 }
 
 #[test]
-fn repeated_push_gives_a_stuck_host_without_a_slot_another_turn() {
+fn repeated_push_gives_a_stuck_host_another_turn_and_stops_no_other() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 b";
     fixture.submit(WEB, push(plain_release("b")));
     report_stuck(&mut fixture);
     fixture.submit(WEB, ABORT);
     fixture.submit(WEB, Request::BreakSlot { host: h(1) });
-    assert_eq!(fixture.submit(WEB, push(plain_release("a"))), "h1 a");
+    assert_eq!(fixture.submit(WEB, push_with(plain_release("a"), &[], true)), "h1 a");
     assert_eq!(fixture.harness.holds, []);
 }
 
