@@ -169,7 +169,7 @@ pub struct Fleet {
     /// Whether this cluster has replaced one that was lost with all its hosts.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub origin: Origin,
-    /// When this cluster formed. `None` if it had evicted events before it reached level 8.
+    /// When this cluster formed, unless it had no use or no record of that when it reached level 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     formed: Option<WallTime>,
     /// This cluster was restored from a backup, which its operator prefers to newer disks.

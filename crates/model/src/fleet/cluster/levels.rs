@@ -329,7 +329,7 @@ impl Fleet {
             }
         }
         if reached.contains(&since::ORIGINS) {
-            self.formed = self.formed_at();
+            self.record_forming(writer.at);
         }
 
         writer.emit(None, None, None, EventKind::LevelRaised { level });

@@ -56,6 +56,16 @@ impl Fleet {
         self.formed.or(first.map(|event| event.at))
     }
 
+    /// Keeps the time of forming, which the events will lose. An upgraded fleet that misses no
+    /// service needs none.
+    pub(super) fn record_forming(&mut self, now: WallTime) {
+        if self.may_establish(now) {
+            self.origin = Origin::Established;
+        } else {
+            self.formed = self.formed_at();
+        }
+    }
+
     /// Whether the hosts of another group may still arrive, with more services.
     #[must_use]
     pub fn is_forming(&self, now: WallTime) -> bool {

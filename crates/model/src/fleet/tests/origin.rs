@@ -96,3 +96,12 @@ fn upgraded_fleet_of_unknown_age_reports_no_loss_once_it_is_in_use() {
     fixture.deploy("a");
     assert!(!fixture.fleet.needs_origin(LATER) && fixture.fleet.may_establish(LATER));
 }
+
+#[test]
+fn upgrade_establishes_a_fleet_that_misses_no_service() {
+    let mut fixture = Fixture::undeployed(1);
+    fixture.deploy("a");
+    let mutation = Mutation::RaiseLevel { level: SUPPORTED_LEVEL };
+    fixture.send(&Command { proposer: "leader".into(), sequence: 1, at: LATER, mutation });
+    assert_eq!(fixture.fleet.origin, Origin::Established);
+}
