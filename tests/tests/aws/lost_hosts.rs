@@ -104,6 +104,20 @@ async fn check_passes_before_the_first_push_to_a_new_group() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn missing_permission_is_a_warning_and_no_failing_task() -> Result<()> {
+    let (cloud, mut fixture) = start_in_group(Duration::from_secs(600)).await?;
+    fixture.fleet.kill(0)?;
+    let refusal = Fault::new("autoscaling:DescribeAutoScalingGroups", FaultKind::Denied);
+    cloud.control.clear_faults().await?;
+    cloud.control.add_fault(&refusal).await?;
+    fixture.fleet.start(0)?;
+    wait_for_log(&fixture, "cannot tell whether a cluster was lost").await?;
+    let output = run_ok(&fixture, &[0], "status --check").await?;
+    assert!(!output.contains("failing background task"), "{output}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn leader_in_a_new_group_reports_the_loss_of_an_older_group() -> Result<()> {
     let (cloud, mut fixture) = start_in_group(Duration::from_secs(600)).await?;
     wait_for_log(&fixture, "read the age of a group").await?;

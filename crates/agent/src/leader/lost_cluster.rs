@@ -1,13 +1,17 @@
 //! Asks the cloud whether this cluster has replaced a lost one, and records the answer as the
 //! fleet's [`Origin`].
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use host::clock;
 use model::fleet::{Fleet, GROUP_START, Mutation, Origin};
-use ports::{Fault, Inventory, Lifecycle, fault::Chain};
+use ports::{Fault, FaultKind, Inventory, Lifecycle, fault::Chain};
 use tokio::time::sleep;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::PROPOSAL_TIMEOUT;
 use crate::{
@@ -17,6 +21,7 @@ use crate::{
 
 const QUICK_RETRIES: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
+const REFUSAL_PAUSE: Duration = Duration::from_secs(300);
 
 /// The leader's task. It asks about each group once in a term, and only while a first push is
 /// missing.
@@ -41,32 +46,52 @@ impl LostCluster {
         let formed = fleet.formed_at().or(fleet.events.front().map(|event| event.at));
         let began = oldest.launched.min(formed.map_or(u64::MAX, |at| at.0 / 1000));
 
-        for group in listed.iter().filter_map(|entry| entry.group.as_ref()) {
-            if !self.created.contains_key(group) {
-                let created = self.cloud.group_created(group).await?;
-                info!(group, created, "read the age of a group");
-                self.created.insert(group.clone(), created);
-            }
-            if began > self.created[group] + GROUP_START.as_secs() {
-                return Ok(Some(true));
+        let groups: BTreeSet<_> = listed.iter().filter_map(|entry| entry.group.as_ref()).collect();
+        let mut result = Ok(Some(false));
+        for group in groups {
+            match self.group_created(group).await {
+                Ok(created) if began > created + GROUP_START.as_secs() => return Ok(Some(true)),
+                Ok(_) => (),
+                // Another group may still show the loss.
+                Err(fault) => result = Err(fault),
             }
         }
-        Ok(Some(false))
+        result
+    }
+
+    async fn group_created(&mut self, group: &str) -> Result<u64, Fault> {
+        if let Some(created) = self.created.get(group) {
+            return Ok(*created);
+        }
+        let created = self.cloud.group_created(group).await?;
+        info!(group, created, "read the age of a group");
+        self.created.insert(group.to_owned(), created);
+        Ok(created)
     }
 
     /// Like [`Self::has_older_group`], and passes the answer on to `status`.
     async fn ask_cloud(&mut self, fleet: &Fleet) -> Result<Option<bool>, String> {
         let result = self.has_older_group(fleet).await;
-        if let Ok(Some(is_replacement)) = result {
-            self.leadership.update(|state| state.replaces_cluster = Some(is_replacement));
-        } else if self.retries < QUICK_RETRIES {
-            self.retries += 1;
-        } else {
-            // Each status would otherwise wait for a cloud that keeps failing.
-            self.leadership.update(|state| *state.replaces_cluster.get_or_insert(false));
-            sleep(RETRY_PAUSE).await;
+        match &result {
+            Ok(Some(is_replacement)) => {
+                self.leadership.update(|state| state.replaces_cluster = Some(*is_replacement));
+            }
+            // The permission is optional, so its absence is no failure of this task.
+            Err(fault) if fault.kind == FaultKind::Permanent => {
+                warn!(error = %Chain(fault), "cannot tell whether a cluster was lost");
+                self.pause(REFUSAL_PAUSE).await;
+                return Ok(None);
+            }
+            _ if self.retries < QUICK_RETRIES => self.retries += 1,
+            _ => self.pause(RETRY_PAUSE).await,
         }
         result.map_err(|fault| Chain(&fault).to_string())
+    }
+
+    async fn pause(&self, length: Duration) {
+        // Each status would otherwise wait for a cloud that keeps failing.
+        self.leadership.update(|state| *state.replaces_cluster.get_or_insert(false));
+        sleep(length).await;
     }
 
     async fn record(&self, fleet: &Fleet, origin: Origin) -> Result<(), String> {
