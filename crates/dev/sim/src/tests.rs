@@ -193,6 +193,13 @@ fn recovery_completes_once_a_full_disk_has_room_for_its_checkpoints() {
 }
 
 #[test]
+fn removal_before_a_restore_discards_an_adopted_downtime() {
+    assert_passes(
+        "--recoveries --fast --cron --data --replay 1701111493 --items 1,10,12,16,19,20,21,22,23",
+    );
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";
