@@ -200,6 +200,11 @@ fn removal_before_a_restore_discards_an_adopted_downtime() {
 }
 
 #[test]
+fn excluded_migrator_does_not_deadlock_a_joint_push() {
+    assert_passes("--advice --replay 1701128190 --items 0,1,3,4,6,8,9,10,11,13");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

@@ -35,6 +35,15 @@ impl ServicePlanner<'_> {
             return;
         }
 
+        // An excluded host may still migrate. The other services of a joint push wait for it, so
+        // this one must name it.
+        if let Some(lock) = self.service.migration_lock()
+            && hosts.is_empty()
+            && !rollout.joint.is_empty()
+        {
+            return self.hold(Some(rollout), self.why_locked(&lock.host));
+        }
+
         let done = hosts.iter().all(|host| self.service.migration(target, host).allows_start());
         if done {
             self.steps.push(Step::EndMigrating { rollout: rollout.id });

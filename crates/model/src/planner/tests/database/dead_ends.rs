@@ -2,7 +2,11 @@
 //! holds' advice.
 
 use super::*;
-use crate::{advice::Remedy, policy::OnFailure};
+use crate::{
+    advice::Remedy,
+    planner::{Hold, HoldReason},
+    policy::OnFailure,
+};
 
 #[track_caller]
 fn assert_advised(fixture: &Fixture, hold_name: &str, remedy: &Remedy) {
@@ -99,6 +103,19 @@ fn repeated_push_gives_a_stuck_host_another_turn_and_stops_no_other() {
     fixture.submit(WEB, Request::BreakSlot { host: h(1) });
     assert_eq!(fixture.submit(WEB, push_with(plain_release("a"), &[], true)), "h1 a");
     assert_eq!(fixture.harness.holds, []);
+}
+
+#[test]
+fn joint_push_names_its_silent_migrator_after_an_exclusion() {
+    let mut fixture = Fixture::partners();
+    fixture.hanging_action = "h3 bin/migrate";
+    fixture.submit(WORKER, push_with(plain_release("m"), &[WEB], true));
+    fixture.silence(3);
+    fixture.submit(WORKER, Request::Exclude { host: h(3) });
+    let is_named =
+        |hold: &Hold| hold.needs_person && hold.why == HoldReason::MigratorSilent { host: h(3) };
+    let holds = &fixture.harness.holds;
+    assert!(holds.iter().any(|(hold, _)| is_named(hold)), "{holds:?}");
 }
 
 #[test]
