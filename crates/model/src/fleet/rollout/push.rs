@@ -227,7 +227,7 @@ impl ServiceContext<'_> {
     ) -> Result<Downtime, Refusal> {
         let view = self.view();
         let release = push.release;
-        let forced = push.options.downtime && !self.only_retries_stuck_hosts(release, names);
+        let forced = push.options.downtime && !self.changes_no_serving_host(release, names);
         let will_migrate = self.service.will_migrate(release)
             && self.service.migrates_per(release) == MigratePer::Fleet;
         // A partner's policy counts too, or the first of two separate pushes would migrate while
@@ -255,7 +255,7 @@ impl ServiceContext<'_> {
 
     /// Whether the push repeats a completed one, and leaves all serving hosts as they are. A retry
     /// by CI must then not stop them.
-    fn only_retries_stuck_hosts(&self, release: &Release, names: &[ServiceName]) -> bool {
+    fn changes_no_serving_host(&self, release: &Release, names: &[ServiceName]) -> bool {
         let view = self.view();
         let is_same = |other: Option<&Release>| other.is_some_and(|it| it.id == release.id);
         let is_complete = |service: &Service| {
@@ -271,8 +271,9 @@ impl ServiceContext<'_> {
                 .iter()
                 .filter_map(|name| view.find_service(name))
                 .all(|(_, it)| is_complete(it))
-            && hosts().any(|(_, it)| it.was_stuck)
-            && hosts().all(|(_, it)| it.was_stuck || is_same(it.current.as_ref()))
+            && hosts().any(|(_, it)| is_same(it.current.as_ref()))
+            && hosts()
+                .all(|(_, it)| it.was_stuck || it.current.is_none() || is_same(it.current.as_ref()))
     }
 
     /// A later commit has the migrations of an earlier one. So if an earlier push needs a downtime

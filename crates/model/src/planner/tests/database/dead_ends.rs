@@ -119,6 +119,17 @@ fn joint_push_names_its_silent_migrator_after_an_exclusion() {
 }
 
 #[test]
+fn repeated_push_stops_no_host_for_a_new_one_that_has_failed() {
+    let mut fixture = Fixture::new();
+    fixture.submit(WEB, push_with(plain_release("b"), &[], true));
+    fixture.failing_action = "h4 b";
+    assert_eq!(fixture.enrol(4, WEB, false), "h4 b");
+    fixture.failing_action = "";
+    fixture.wait(2);
+    assert_eq!(fixture.submit(WEB, push_with(plain_release("b"), &[], true)), "h4 b");
+}
+
+#[test]
 fn stuck_host_declining_a_takeover_stays_out() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h1 a";
