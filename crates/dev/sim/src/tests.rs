@@ -193,7 +193,8 @@ fn recovery_completes_once_a_full_disk_has_room_for_its_checkpoints() {
 }
 
 #[test]
-fn removal_before_a_restore_discards_an_adopted_downtime() {
+fn restore_respects_the_downtime_of_a_service_removed_after_its_adoption() {
+    assert_passes("--recoveries --data --replay 1701125644 --items 0,4,6,7,9,16,20,22,23,38");
     assert_passes(
         "--recoveries --fast --cron --data --replay 1701111493 --items 1,10,12,16,19,20,21,22,23",
     );

@@ -197,5 +197,7 @@ pub const JOINT_DOWNTIME_REVIEWS: u32 = 8;
 pub const OUTDATED_SLOTS: u32 = 8;
 /// The fleet records when its cluster formed, and whether that has replaced a lost one.
 pub const ORIGINS: u32 = 8;
+/// A removal records how recent the service's adoption was, for a later restore.
+pub const REMOVED_ADOPTIONS: u32 = 8;
 /// `abort --leave` ends a rollback after a downtime, if a restore has ruled out its way back.
 pub const UNDONE_ROLLBACKS: u32 = 8;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoint::{Checkpoint, Holdings};
 use crate::{
-    HostId, Incarnation, Release, ReleaseId, Revision, ServiceName,
+    Fence, HostId, Incarnation, Release, ReleaseId, Revision, ServiceName,
     fleet::{
         Edits, EventKind, Fleet, Operator, Safeguards, Service,
         context::{EventWriter, ServiceContext},
@@ -156,9 +156,7 @@ impl ServiceContext<'_> {
         let drained_by = holdings.checkpoint.drained_by(&by, self.level);
         let Ok(host_service) = self.host_mut(host) else { return };
         host_service.adopt(holdings, drained_by);
-        let adopted_position =
-            self.service.adoption.as_ref().map(|adoption| adoption.checkpoint.position());
-        if adopted_position < Some(holdings.checkpoint.position()) {
+        if self.service.adopted_position() < Some(holdings.checkpoint.position()) {
             self.adopt_checkpoint(&holdings.checkpoint, &by);
         }
         self.mark_standby_hosts();
@@ -270,6 +268,11 @@ impl ServiceContext<'_> {
 }
 
 impl Service {
+    /// The position of the adopted checkpoint in the lost log.
+    pub(in crate::fleet) fn adopted_position(&self) -> Option<Fence> {
+        self.adoption.as_ref().map(|adoption| adoption.checkpoint.position())
+    }
+
     /// Whether the adopted hosts run different releases, so that an operator must choose one.
     #[must_use]
     pub fn awaits_choice(&self) -> bool {

@@ -84,9 +84,11 @@ impl Fleet {
         let mut writer = EventWriter::new(self.revision, self.incarnation, WallTime(0));
         for (name, adopted) in services {
             self.services.entry(name.clone()).or_default();
-            let position = adopted.adoption.as_ref().map(|adoption| adoption.checkpoint.position());
-            if let Ok(mut context) = self.context(name, &mut writer) {
-                context.merge_adopted(adopted, position > Some(backup_position));
+            let Ok(mut context) = self.context(name, &mut writer) else { continue };
+            let position = adopted.adopted_position();
+            context.merge_adopted(adopted, position > Some(backup_position));
+            if adopted.removed_adoption() > position.max(Some(backup_position)) {
+                context.merge_removed(adopted);
             }
         }
     }
@@ -121,6 +123,23 @@ impl ServiceContext<'_> {
         if self.level >= since::DISK_COMPARISON && self.service.stopped().is_none() {
             self.start_hosts();
         }
+    }
+
+    /// P2 and P14: merges the database of a service that was removed after the adoption of a newer
+    /// checkpoint. The removal is not repeated, because the log may have hosts that still run the
+    /// service, and they would lose its secrets.
+    fn merge_removed(&mut self, removed: &Service) {
+        self.end_outdated_work(removed);
+        if removed.database_since() > self.service.database_since() {
+            self.start_over();
+        }
+        let revision = self.writer.revision;
+        let merge = Merge { is_adopted: true, is_newer: true, is_partial: true, revision };
+        self.service.database.merge(&removed.database, merge);
+        self.merge_database(removed);
+        // The removal has discarded the last release, so nothing tells which releases still work.
+        let completed = self.service.completed().to_vec();
+        self.service.database.mark_broken(&completed);
     }
 
     /// Merges the database, quarantines, secrets and jobs where that also changes partners, hosts

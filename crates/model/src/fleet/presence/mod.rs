@@ -7,7 +7,7 @@ mod stop;
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    ApplicationName, HostId,
+    ApplicationName, Fence, HostId,
     fleet::{
         Operator, Outcome, Removal, Service, Summary,
         service::{Merge, stored_as},
@@ -32,6 +32,8 @@ pub(in crate::fleet) struct Presence {
     former_owner: Option<ApplicationName>,
     /// The newest record of kept data that a host has brought from another log.
     kept: Option<Arc<Summary>>,
+    /// The position of the newest adopted checkpoint that a removal has discarded.
+    removed_adoption: Option<Fence>,
 }
 
 stored_as!(Presence {
@@ -40,7 +42,8 @@ stored_as!(Presence {
     data_owner: data_owner,
     removals: removals,
     former_owner: former_owner,
-    kept: kept
+    kept: kept,
+    removed_adoption: removed_adoption
 });
 
 impl Service {
@@ -75,6 +78,10 @@ impl Service {
         self.presence.data_owner.is_some() || self.presence.kept.is_some()
     }
 
+    pub(in crate::fleet) fn removed_adoption(&self) -> Option<Fence> {
+        self.presence.removed_adoption
+    }
+
     pub fn removals(&self) -> &BTreeMap<HostId, Removal> {
         &self.presence.removals
     }
@@ -96,8 +103,15 @@ impl Presence {
 
     pub(in crate::fleet) fn checkpoint(&self, summary: &mut Summary) {
         // Hosts save a removal as `KeptData`. A pending deletion must not outlive its log.
-        let Self { stopped, is_removed: _, data_owner: _, removals: _, former_owner: _, kept: _ } =
-            self;
+        let Self {
+            stopped,
+            is_removed: _,
+            data_owner: _,
+            removals: _,
+            former_owner: _,
+            kept: _,
+            removed_adoption: _,
+        } = self;
         summary.is_stopped = stopped.is_some();
     }
 
@@ -107,8 +121,15 @@ impl Presence {
         before: Option<&Summary>,
         by: &Operator,
     ) {
-        let Self { stopped, is_removed: _, data_owner: _, removals: _, former_owner, kept: _ } =
-            self;
+        let Self {
+            stopped,
+            is_removed: _,
+            data_owner: _,
+            removals: _,
+            former_owner,
+            kept: _,
+            removed_adoption: _,
+        } = self;
         // An outdated host may have reported the service as removed.
         if summary.safeguards.level >= since::KEPT_DATA && !summary.completed.is_empty() {
             *former_owner = None;
@@ -127,7 +148,15 @@ impl Presence {
     /// `is_deployed` says whether the log has a deployment, which then undoes a removal.
     pub(in crate::fleet) fn merge(&mut self, adopted: &Self, merge: Merge, is_deployed: bool) {
         // Hosts offer their records of kept data to the restored log too.
-        let Self { stopped, is_removed, data_owner, removals, former_owner, kept: _ } = self;
+        let Self {
+            stopped,
+            is_removed,
+            data_owner,
+            removals,
+            former_owner,
+            kept: _,
+            removed_adoption: _,
+        } = self;
         removals
             .extend(adopted.removals.clone().into_iter().filter(|(_, removal)| removal.is_done()));
         if adopted.data_owner.is_some() {
@@ -143,7 +172,15 @@ impl Presence {
     }
 
     pub(in crate::fleet) fn remove(&mut self, owner: Option<ApplicationName>, by: &Operator) {
-        let Self { stopped, is_removed, data_owner, removals: _, former_owner: _, kept: _ } = self;
+        let Self {
+            stopped,
+            is_removed,
+            data_owner,
+            removals: _,
+            former_owner: _,
+            kept: _,
+            removed_adoption: _,
+        } = self;
         *stopped = Some(by.clone());
         *is_removed = true;
         *data_owner = owner;

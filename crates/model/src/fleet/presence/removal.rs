@@ -163,6 +163,10 @@ impl ServiceContext<'_> {
         if is_last {
             self.check_no_contract()?;
             self.interrupt_probation();
+            if self.level >= since::REMOVED_ADOPTIONS {
+                self.service.presence.removed_adoption =
+                    self.service.adopted_position().max(self.service.removed_adoption());
+            }
             self.service.remove(by);
             self.update_contract_secrets();
             if self.level >= since::NEW_OWNERS {

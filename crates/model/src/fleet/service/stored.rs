@@ -85,6 +85,8 @@ pub struct StoredService {
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub kept: Option<Arc<crate::fleet::Summary>>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub removed_adoption: Option<Fence>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
     pub job_links: BTreeMap<JobName, JobLinks>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub data_host: Option<DataHost>,

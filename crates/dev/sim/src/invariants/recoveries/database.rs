@@ -45,8 +45,6 @@ pub(super) struct TaskRun {
     pushed_over: BTreeSet<ReleaseId>,
     /// The migration of such a push has succeeded, which ends the wait of jobs.
     is_superseded: bool,
-    /// It had a downtime, and an operator has removed its service from a later cluster.
-    pub(super) is_removed: bool,
 }
 
 impl TaskRun {
@@ -145,9 +143,6 @@ impl Facts {
             let sharing = world.scenario.sharing_database(service);
             for (run, _) in self.tasks.iter_mut().filter(|it| sharing.contains(&it.1.service)) {
                 run.on_request(world, request);
-                run.is_removed |= run.down.contains(&service)
-                    && run.cluster < world.recoveries.lost_clusters
-                    && world.service_record(service).is_some_and(|it| it.is_removed());
                 if run.cluster < world.recoveries.lost_clusters
                     && matches!(applied.reply, Reply::Accepted(_))
                 {
@@ -244,7 +239,6 @@ impl Facts {
             is_passed_over: false,
             pushed_over: BTreeSet::new(),
             is_superseded: false,
-            is_removed: false,
         }
     }
 

@@ -114,8 +114,7 @@ impl Facts {
         self.trails().for_each(|trail| trail.is_in_copy = trail.is_known);
     }
 
-    /// A backup is about to replace the cluster. That discards the links which only disks have, and
-    /// the later downtimes of a service that an operator has removed.
+    /// A backup is about to replace the cluster. That discards the links which only disks have.
     pub(crate) fn on_restore(&mut self, world: &World, backup: &Fleet) {
         for (service, name) in world.services.iter().enumerate() {
             let is_linked = |fleet: &Fleet| {
@@ -123,11 +122,6 @@ impl Facts {
             };
             if !is_linked(backup) && !is_linked(&world.fleet) {
                 self.overruled.insert(service);
-            }
-        }
-        for (run, trail) in &mut self.tasks {
-            if run.is_removed && !trail.is_in_copy {
-                trail.excuse = Some(Exception::Discarded);
             }
         }
     }

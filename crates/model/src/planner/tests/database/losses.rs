@@ -194,6 +194,49 @@ fn restore_keeps_a_quarantine_from_after_the_adoption() {
     assert!(backup.services[&name(WEB)].quarantine().contains_key(&plain_release("a").id));
 }
 
+/// The backup, after a restore over a cluster that has adopted `web` and then removed it.
+fn restore_over_removal(mut fixture: Fixture, mut backup: Fleet) -> Service {
+    let position = Fence { incarnation: backup.incarnation, revision: backup.revision };
+    lose_log(&mut fixture);
+    for host in [1, 2] {
+        let mut enrolment = enrolment(host, WEB, false);
+        enrolment.declares.clear();
+        fixture.harness.apply(Mutation::Enrol(enrolment));
+    }
+    fixture.submit(WEB, Request::Remove(RemovalRequest::default()));
+    assert!(fixture.service(WEB).is_removed());
+
+    backup.keep_adopted(&fixture.harness.fleet, position);
+    backup.services[&name(WEB)].clone()
+}
+
+#[test]
+fn restore_holds_the_old_release_of_a_service_removed_after_its_adoption() {
+    let mut fixture = Fixture::new();
+    let backup = fixture.harness.fleet.clone();
+    fixture.submit(WEB, push_with(plain_release("m"), &[], true));
+
+    let web = restore_over_removal(fixture, backup);
+    assert_eq!(web.last_completed(), Some(&plain_release("a")));
+    assert!(!web.fits(&plain_release("a")));
+    assert!(!web.will_migrate(&plain_release("m")));
+}
+
+#[test]
+fn restore_keeps_the_floor_of_a_service_removed_after_its_adoption() {
+    let mut fixture = Fixture::new();
+    let backup = fixture.harness.fleet.clone();
+    fixture.submit(WEB, push_with(schema_release(2, 2), &[], true));
+    assert_eq!(restore_over_removal(fixture, backup).database().floor.generation, 2);
+}
+
+#[test]
+fn up_to_date_backup_does_not_hold_a_service_removed_after_its_adoption() {
+    let fixture = Fixture::new();
+    let backup = fixture.harness.fleet.clone();
+    assert!(restore_over_removal(fixture, backup).fits(&plain_release("a")));
+}
+
 #[test]
 fn newer_backup_keeps_only_quarantines_from_after_the_adoption() {
     let mut fixture = Fixture::new();
