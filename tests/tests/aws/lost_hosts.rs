@@ -111,24 +111,51 @@ async fn missing_permission_is_a_warning_and_no_failing_task() -> Result<()> {
     cloud.control.clear_faults().await?;
     cloud.control.add_fault(&refusal).await?;
     fixture.fleet.start(0)?;
-    wait_for_log(&fixture, "cannot tell whether a cluster was lost").await?;
-    let output = run_ok(&fixture, &[0], "status --check").await?;
-    assert!(!output.contains("failing background task"), "{output}");
+    let warning = "cannot tell whether a cluster was lost";
+    wait_for_log(&fixture, warning).await?;
+    run_ok(&fixture, &[0], "status --check").await?;
+
+    // `status` names a failing task only after five minutes, but the log does so at once.
+    let log = std::fs::read_to_string(&fixture.fleet.agents[0].log)?;
+    let mut later_lines = log.lines().skip_while(|line| !line.contains(warning));
+    assert!(!later_lines.any(|line| line.contains("age of the group")), "{log}");
     Ok(())
+}
+
+/// Launches an instance that is tagged with `group`, and returns the index of its agent.
+async fn launch_in(cloud: &Cloud, fixture: &mut TestFleet, group: &str) -> Result<usize> {
+    let added = fixture.fleet.add()?;
+    cloud.launch(&fixture.fleet.agents[added]).await?;
+    let tags = [TAG, (SCALING_TAG, group)].map(|(name, value)| (name.into(), value.into()));
+    cloud.control.set_tags(&fixture.fleet.agents[added].host, &tags.into()).await?;
+    Ok(added)
+}
+
+async fn launch_in_older_group(cloud: &Cloud, fixture: &mut TestFleet) -> Result<usize> {
+    let options = ScalingOptions { age: Duration::from_secs(86_400), ..ScalingOptions::default() };
+    cloud.control.put_scaling_group("older", &options).await?;
+    launch_in(cloud, fixture, "older").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_in_a_new_group_reports_the_loss_of_an_older_group() -> Result<()> {
     let (cloud, mut fixture) = start_in_group(Duration::from_secs(600)).await?;
     wait_for_log(&fixture, "read the age of a group").await?;
-
-    let options = ScalingOptions { age: Duration::from_secs(86_400), ..ScalingOptions::default() };
-    cloud.control.put_scaling_group("older", &options).await?;
-    let second = fixture.fleet.add()?;
-    cloud.launch(&fixture.fleet.agents[second]).await?;
-    let tags = [TAG, (SCALING_TAG, "older")].map(|(name, value)| (name.into(), value.into()));
-    cloud.control.set_tags(&fixture.fleet.agents[second].host, &tags.into()).await?;
+    let second = launch_in_older_group(&cloud, &mut fixture).await?;
     fixture.fleet.start(second)?;
+
+    wait_for_log(&fixture, "recorded the cluster's origin").await?;
+    expect_exit(&fixture, &[], 0, "status --check", (1, NOTICE)).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unreadable_group_does_not_hide_an_older_one() -> Result<()> {
+    let (cloud, mut fixture) = start_in_group(Duration::from_secs(600)).await?;
+    // The next leader then sees both groups at once, and asks about them in this order.
+    fixture.fleet.kill(0)?;
+    launch_in(&cloud, &mut fixture, "deleted").await?;
+    launch_in_older_group(&cloud, &mut fixture).await?;
+    fixture.fleet.start(0)?;
 
     wait_for_log(&fixture, "recorded the cluster's origin").await?;
     expect_exit(&fixture, &[], 0, "status --check", (1, NOTICE)).await.map(drop)

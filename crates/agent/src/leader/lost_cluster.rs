@@ -8,7 +8,7 @@ use std::{
 };
 
 use host::clock;
-use model::fleet::{Fleet, GROUP_START, Mutation, Origin};
+use model::fleet::{Fleet, Mutation, Origin};
 use ports::{Fault, FaultKind, Inventory, Lifecycle, fault::Chain};
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -40,17 +40,16 @@ impl LostCluster {
     /// does not list the oldest host yet.
     async fn has_older_group(&mut self, fleet: &Fleet) -> Result<Option<bool>, Fault> {
         let listed = self.inventory.list().await?;
-        let oldest = listed.iter().find(|entry| Some(&entry.host) == fleet.oldest_host());
+        let oldest = fleet.oldest_host().and_then(|host| listed.iter().find(|it| it.host == *host));
         let Some(oldest) = oldest else { return Ok(None) };
-        // A group's first hosts may form their cluster late, or be replaced after they formed it.
-        let formed = fleet.formed_at().or(fleet.events.front().map(|event| event.at));
-        let began = oldest.launched.min(formed.map_or(u64::MAX, |at| at.0 / 1000));
 
         let groups: BTreeSet<_> = listed.iter().filter_map(|entry| entry.group.as_ref()).collect();
         let mut result = Ok(Some(false));
         for group in groups {
             match self.group_created(group).await {
-                Ok(created) if began > created + GROUP_START.as_secs() => return Ok(Some(true)),
+                Ok(created) if fleet.is_older_group(created, oldest.launched) => {
+                    return Ok(Some(true));
+                }
                 Ok(_) => (),
                 // Another group may still show the loss.
                 Err(fault) => result = Err(fault),
@@ -118,10 +117,10 @@ impl Periodic for LostCluster {
         if !fleet.needs_origin(now) {
             return Ok(());
         }
-        match self.ask_cloud(&fleet).await? {
-            Some(true) => self.record(&fleet, Origin::Replacement).await,
-            Some(false) if !fleet.is_forming(now) => self.record(&fleet, Origin::Established).await,
-            _ => Ok(()),
+        let answer = self.ask_cloud(&fleet).await?;
+        match answer.and_then(|has_older_group| fleet.origin_for(has_older_group, now)) {
+            Some(origin) => self.record(&fleet, origin).await,
+            None => Ok(()),
         }
     }
 }

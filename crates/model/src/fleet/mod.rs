@@ -57,7 +57,7 @@ pub use self::{
             LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, SUPPORTED_LEVEL, UnsupportedLevel,
         },
         mock_upgrade::{support_next_level, supported_level},
-        origin::{GROUP_START, Origin},
+        origin::Origin,
         recovery::{Predecessor, RebuildParams},
         saved::Checkpoints,
         trail::{Milestone, Trail},

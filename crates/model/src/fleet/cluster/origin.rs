@@ -17,7 +17,7 @@ use crate::{
 
 /// The time in which a group's first hosts arrive. A group may replace instances that fail to boot,
 /// or wait for capacity.
-pub const GROUP_START: Duration = Duration::from_secs(3600);
+const GROUP_START: Duration = Duration::from_secs(3600);
 
 /// How a cluster began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ impl Fleet {
         self.present().min_by_key(|(_, host)| host.enrolled).map(|(name, _)| name)
     }
 
-    /// When the cluster formed, if it still knows that.
+    /// When the cluster formed, unless its first event was evicted before level 8.
     #[must_use]
     pub fn formed_at(&self) -> Option<WallTime> {
         let first = self.events.front().filter(|_| self.last_evicted == Revision::default());
@@ -67,8 +67,7 @@ impl Fleet {
     }
 
     /// Whether the hosts of another group may still arrive, with more services.
-    #[must_use]
-    pub fn is_forming(&self, now: WallTime) -> bool {
+    fn is_forming(&self, now: WallTime) -> bool {
         let age = |formed: WallTime| Duration::from_millis(now.0.saturating_sub(formed.0));
         self.events.is_empty() || self.formed_at().is_some_and(|at| age(at) < GROUP_START)
     }
@@ -81,13 +80,36 @@ impl Fleet {
             && !self.may_establish(now)
     }
 
+    /// Whether a group is so much older than this cluster that it must have had another one.
+    /// `oldest_launch` is the launch time of [`Self::oldest_host`]. Both times are in seconds.
+    #[must_use]
+    pub fn is_older_group(&self, created: u64, oldest_launch: u64) -> bool {
+        // A group's first hosts may form their cluster late, or be replaced after they formed it.
+        let formed = self.formed_at().or(self.events.front().map(|event| event.at));
+        let began = oldest_launch.min(formed.map_or(u64::MAX, |at| at.0 / 1000));
+        began > created + GROUP_START.as_secs()
+    }
+
+    /// The origin to record for the cloud's answer, if that answer is final.
+    #[must_use]
+    pub fn origin_for(&self, has_older_group: bool, now: WallTime) -> Option<Origin> {
+        if has_older_group {
+            return Some(Origin::Replacement);
+        }
+        // The hosts of an older group may arrive at any time, for example once it has capacity.
+        let lacks_release = self
+            .own_services()
+            .any(|(_, service)| service.last_completed().is_none() && service.stopped().is_none());
+        (!lacks_release && !self.is_forming(now)).then_some(Origin::Established)
+    }
+
     /// Whether the origin may become [`Origin::Established`] without the cloud's answer.
     #[must_use]
     pub fn may_establish(&self, now: WallTime) -> bool {
         if self.origin == Origin::Established || self.is_forming(now) {
             return false;
         }
-        // The cloud cannot help an upgraded fleet in use that no longer knows when it has formed.
+        // The cloud cannot help an upgraded fleet in use whose time of forming is unknown.
         if self.origin == Origin::Unknown && self.formed_at().is_none() {
             return self.own_services().any(|(_, service)| self.was_deployed_on_request(service));
         }

@@ -198,8 +198,14 @@ fn unchanged_pointer_is_not_pushed_again_after_error_pages() {
 
 #[test]
 fn a_channels_releases_do_not_end_the_report_of_a_lost_cluster() {
+    assert_lost_despite_channel(Origin::Unknown);
+    assert_lost_despite_channel(Origin::Replacement);
+}
+
+fn assert_lost_despite_channel(origin: Origin) {
     let mut fixture = Fixture::undeployed(1);
     assert_eq!(fixture.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL }), Reply::Done);
+    fixture.fleet.origin = origin;
     // The history then no longer has the first release.
     for number in 0..=ROLLOUTS_KEPT {
         let name = &format!("v{number}");

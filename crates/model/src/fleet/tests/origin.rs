@@ -76,6 +76,27 @@ fn clouds_answer_is_needed_while_a_service_may_be_lost() {
 }
 
 #[test]
+fn older_group_may_still_arrive_while_a_service_has_no_release() {
+    let mut fixture = Fixture::undeployed(1);
+    raise_level(&mut fixture);
+    assert_eq!(fixture.fleet.origin_for(false, LATER), None);
+    assert_eq!(fixture.fleet.origin_for(true, LATER), Some(Origin::Replacement));
+
+    fixture.deploy("a");
+    assert_eq!(fixture.fleet.origin_for(false, FIRST_HOUR), None);
+    assert_eq!(fixture.fleet.origin_for(false, LATER), Some(Origin::Established));
+}
+
+#[test]
+fn group_is_older_if_both_the_cluster_and_its_oldest_host_began_an_hour_later() {
+    let mut fleet = Fixture::undeployed(1).fleet;
+    fleet.formed = Some(WallTime(10_000_000));
+    assert!(fleet.is_older_group(6399, 20_000));
+    assert!(!fleet.is_older_group(6400, 20_000));
+    assert!(!fleet.is_older_group(6399, 9999));
+}
+
+#[test]
 fn clouds_answer_is_still_needed_after_the_first_event_is_evicted() {
     let mut fixture = Fixture::undeployed(0);
     enrol_with(&mut fixture, 1, "api");
