@@ -193,8 +193,9 @@ pub const QUEUED_PUSHES: u32 = 8;
 /// A joint push cancels a needless downtime in all its services at once.
 pub const JOINT_DOWNTIME_REVIEWS: u32 = 8;
 /// A host that is stuck after a lost log is recorded even if the log has an outdated slot for it.
-/// A repeated push gives a stuck host without a slot another turn, and stops no host for it.
 pub const OUTDATED_SLOTS: u32 = 8;
+/// A repeated push gives a stuck host without a slot another turn, and stops no host for it.
+pub const HOST_RETRIES: u32 = 8;
 /// The fleet records when its cluster formed, and whether that has replaced a lost one.
 pub const ORIGINS: u32 = 8;
 /// A removal records how recent the service's adoption was, for a later restore.

@@ -266,7 +266,7 @@ impl ServiceContext<'_> {
         };
         let hosts = || names.iter().flat_map(|name| view.included_hosts(name));
 
-        self.level >= since::OUTDATED_SLOTS
+        self.level >= since::HOST_RETRIES
             && names
                 .iter()
                 .filter_map(|name| view.find_service(name))

@@ -44,7 +44,7 @@ impl ServiceContext<'_> {
                         matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck)
                     });
                 // Without a slot, the log may not even know the release that the host is stuck on.
-                let is_stuck = self.level >= since::OUTDATED_SLOTS
+                let is_stuck = self.level >= since::HOST_RETRIES
                     && host_service.was_stuck
                     && host_service.parked.is_none();
                 (same(host_service.current.as_ref())
