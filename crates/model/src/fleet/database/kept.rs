@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::state::DatabaseState;
 use crate::{
     HostId, ReleaseId, Revision,
-    fleet::{MigrationState, Migrations, Summary, UNPROVEN_MIGRATION, context::ServiceContext},
+    fleet::{
+        MigrationState, Migrations, Summary, UNPROVEN_MIGRATION, context::ServiceContext, since,
+    },
 };
 
 impl Migrations {
@@ -40,6 +42,15 @@ impl ServiceContext<'_> {
             self.set_floor(&summary.floor);
         }
         self.record_contracted(summary.contracted);
+
+        // P14: a log from before the removal has releases, and the record cannot vouch for them.
+        let has_unseen_migration = records.iter().any(|(release, record)| {
+            self.service.migrations().get(release).is_none_or(|own| own.fleet != record.fleet)
+        });
+        if has_unseen_migration && self.level >= since::REMOVED_MIGRATIONS {
+            let completed = self.service.completed().to_vec();
+            self.service.database.mark_broken(&completed);
+        }
 
         let DatabaseState {
             // No host vouches for the owner of a removed service, so its partners stay unlinked.

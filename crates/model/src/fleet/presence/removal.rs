@@ -163,7 +163,7 @@ impl ServiceContext<'_> {
         if is_last {
             self.check_no_contract()?;
             self.interrupt_probation();
-            if self.level >= since::REMOVED_ADOPTIONS {
+            if self.level >= since::REMOVED_MIGRATIONS {
                 self.service.presence.removed_adoption =
                     self.service.adopted_position().max(self.service.removed_adoption());
             }

@@ -215,3 +215,14 @@ fn older_backup_gets_the_safeguards_of_kept_data() {
         assert!(!backup.service().will_migrate(&release("m1")));
     }
 }
+
+#[test]
+fn older_backup_holds_its_release_only_if_the_kept_data_has_migrated_since() {
+    let (first, second) = removed_twice();
+    for (removed, fits) in [(first, true), (second, false)] {
+        let mut backup = shop();
+        rebuild::rebuild_cluster(&mut backup);
+        bring_record(&mut backup, 1, &[&removed]);
+        assert_eq!(backup.service().fits(backup.service().last_completed().unwrap()), fits);
+    }
+}
