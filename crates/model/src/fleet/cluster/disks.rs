@@ -258,6 +258,7 @@ impl Fleet {
                 self.freeze.adopt(None, &claim.checkpoint.summary);
                 let mut context = self.context(&name, writer)?;
                 context.merge_adopted(&adopted, true);
+                context.start_merged_hosts();
                 context.adopt_database(&claim);
                 if may_be_broken {
                     context.service.database.mark_broken(&claim.checkpoint.summary.completed);

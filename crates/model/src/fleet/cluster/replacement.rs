@@ -90,6 +90,7 @@ impl Fleet {
             if adopted.removed_adoption() > position.max(Some(backup_position)) {
                 context.merge_removed(adopted);
             }
+            context.start_merged_hosts();
         }
     }
 
@@ -119,7 +120,11 @@ impl ServiceContext<'_> {
         if is_adopted {
             self.merge_shared(adopted, is_newer);
         }
-        // Hosts may be parked for a stop that only one of the two states had.
+    }
+
+    /// Starts the hosts that are parked for a stop which only one of the two states had. Call it
+    /// after the whole merge, which decides whether their release may run.
+    pub(super) fn start_merged_hosts(&mut self) {
         if self.level >= since::DISK_COMPARISON && self.service.stopped().is_none() {
             self.start_hosts();
         }

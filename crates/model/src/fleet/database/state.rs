@@ -208,8 +208,9 @@ impl DatabaseState {
         }
 
         if !merge.is_partial {
-            ahead.clone_from(&adopted.ahead);
+            ahead.clear();
         }
+        ahead.extend(adopted.ahead.iter().cloned());
         for (release, record) in &adopted.migrations {
             let is_unknown =
                 record.states().all(|(_, state)| matches!(state, MigrationState::Unknown { .. }));
