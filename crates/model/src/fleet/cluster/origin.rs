@@ -100,7 +100,9 @@ impl Fleet {
         let lacks_release = self
             .own_services()
             .any(|(_, service)| service.last_completed().is_none() && service.stopped().is_none());
-        (!lacks_release && !self.is_forming(now)).then_some(Origin::Established)
+        // Without a time of forming, the cluster would look younger with each replaced host.
+        let awaits_hosts = self.is_forming(now) || (lacks_release && self.formed_at().is_some());
+        (!awaits_hosts).then_some(Origin::Established)
     }
 
     /// Whether the origin may become [`Origin::Established`] without the cloud's answer.

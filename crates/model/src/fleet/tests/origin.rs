@@ -88,6 +88,14 @@ fn older_group_may_still_arrive_while_a_service_has_no_release() {
 }
 
 #[test]
+fn first_answer_is_final_for_a_fleet_of_unknown_age() {
+    let mut fixture = Fixture::undeployed(1);
+    fixture.fleet.last_evicted = Revision(1);
+    raise_level(&mut fixture);
+    assert_eq!(fixture.fleet.origin_for(false, LATER), Some(Origin::Established));
+}
+
+#[test]
 fn group_is_older_if_both_the_cluster_and_its_oldest_host_began_an_hour_later() {
     let mut fleet = Fixture::undeployed(1).fleet;
     fleet.formed = Some(WallTime(10_000_000));
