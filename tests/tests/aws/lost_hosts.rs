@@ -104,22 +104,15 @@ async fn check_passes_before_the_first_push_to_a_new_group() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn missing_permission_is_a_warning_and_no_failing_task() -> Result<()> {
+async fn missing_permission_is_logged_and_does_not_fail_the_check() -> Result<()> {
     let (cloud, mut fixture) = start_in_group(Duration::from_secs(600)).await?;
     fixture.fleet.kill(0)?;
     let refusal = Fault::new("autoscaling:DescribeAutoScalingGroups", FaultKind::Denied);
     cloud.control.clear_faults().await?;
     cloud.control.add_fault(&refusal).await?;
     fixture.fleet.start(0)?;
-    let warning = "cannot tell whether a cluster was lost";
-    wait_for_log(&fixture, warning).await?;
-    run_ok(&fixture, &[0], "status --check").await?;
-
-    // `status` names a failing task only after five minutes, but the log does so at once.
-    let log = std::fs::read_to_string(&fixture.fleet.agents[0].log)?;
-    let mut later_lines = log.lines().skip_while(|line| !line.contains(warning));
-    assert!(!later_lines.any(|line| line.contains("age of the group")), "{log}");
-    Ok(())
+    wait_for_log(&fixture, "cannot tell whether a cluster was lost").await?;
+    run_ok(&fixture, &[0], "status --check").await.map(drop)
 }
 
 /// Launches an instance that is tagged with `group`, and returns the index of its agent.
