@@ -85,19 +85,15 @@ pub(super) fn holdings(context: &Context) -> Result<BTreeMap<ServiceName, Holdin
     Ok(all)
 }
 
-/// The records of the removed services whose data is still on this host.
+/// The records that protect the data and the databases of removed services.
 pub(super) fn kept_data(context: &Context) -> BTreeMap<ServiceName, KeptData> {
     let mut saved = load(context).unwrap_or_default();
     find_kept_data(context, &mut saved);
     saved.kept_data
 }
 
-/// Lists the folders of each record, and drops those without any.
 fn find_kept_data(context: &Context, checkpoints: &mut Checkpoints) {
-    checkpoints.kept_data.retain(|name, kept| {
-        kept.folders = host::removal::list_data(context.state.path(), name);
-        !kept.folders.is_empty()
-    });
+    checkpoints.list_kept_folders(|name| host::removal::list_data(context.state.path(), name));
 }
 
 /// Whether this host's checkpoints come from another cluster.

@@ -198,7 +198,8 @@ pub const OUTDATED_SLOTS: u32 = 8;
 pub const HOST_RETRIES: u32 = 8;
 /// The fleet records when its cluster formed, and whether that has replaced a lost one.
 pub const ORIGINS: u32 = 8;
-/// An outdated log holds the release of a removed service that may have migrated since.
+/// Hosts save the migrations of a removed service, even without its files. An outdated log holds
+/// the release of such a service if it may have migrated since.
 pub const REMOVED_MIGRATIONS: u32 = 8;
 /// `abort --leave` ends a rollback after a downtime, if a restore has ruled out its way back.
 pub const UNDONE_ROLLBACKS: u32 = 8;

@@ -14,7 +14,7 @@ pub struct Checkpoints {
     /// The last cluster that knew this host's services, if its id is known.
     pub cluster: Option<ClusterId>,
     pub services: BTreeMap<ServiceName, Checkpoint>,
-    /// The removed services whose data is still on this host.
+    /// The removed services whose data is still on this host, or that have a database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kept_data: BTreeMap<ServiceName, KeptData>,
     /// The last fleet level with checkpoints that this host has seen, even if it has no services.
@@ -74,6 +74,15 @@ impl Checkpoints {
             }
         }
         &withheld - &assignment.ahead
+    }
+
+    /// Lists the folders of each removed service, and drops the records that protect nothing.
+    pub fn list_kept_folders(&mut self, list: impl Fn(&ServiceName) -> Vec<String>) {
+        let keeps_databases = self.level >= since::REMOVED_MIGRATIONS;
+        self.kept_data.retain(|name, kept| {
+            kept.folders = list(name);
+            !kept.folders.is_empty() || (keeps_databases && kept.has_database())
+        });
     }
 }
 

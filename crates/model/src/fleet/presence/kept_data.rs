@@ -1,7 +1,8 @@
 //! Protects the data of a removed service through the loss of the log (fleet level 7).
 //!
 //! A removal deletes the service's checkpoint. In its place, a host that has kept data saves this
-//! record, and offers it at each enrolment.
+//! record, and offers it at each enrolment. From fleet level 8 on, every host saves it for a service
+//! with a database, because that may be elsewhere.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -31,6 +32,10 @@ pub struct KeptData {
 }
 
 impl KeptData {
+    pub(in crate::fleet) fn has_database(&self) -> bool {
+        !self.migrations.is_empty() || self.summary.floor.generation > 0
+    }
+
     /// An outdated log must not overwrite a record before it has taken it.
     pub(in crate::fleet) fn replaces(&self, saved: &Self) -> bool {
         self.trail.knows(&saved.summary)
@@ -64,7 +69,7 @@ impl Service {
         migrations.retain(|id, _| self.rollouts().is_empty() || self.release(id).is_some());
         migrations.values_mut().for_each(|record| Arc::make_mut(record).discard_output());
         Some(KeptData {
-            owner: self.data_owner().cloned(),
+            owner: self.data_owner().or(self.former_owner()).cloned(),
             summary: summary.into(),
             migrations,
             trail,
@@ -123,6 +128,7 @@ impl Fleet {
 impl ServiceContext<'_> {
     fn adopt_safeguards(&mut self, host: &HostId, kept: &KeptData) {
         let KeptData { owner, summary, migrations, trail: _, folders: _ } = kept;
+        let has_files = self.has_kept_files(kept);
         self.adopt_kept_database(host, summary, migrations);
 
         // P6: the log may be from before the removal, and still deploy these.
@@ -136,15 +142,34 @@ impl ServiceContext<'_> {
         if service.completed().is_empty() && service.active().is_none() {
             service.presence.former_owner.clone_from(owner);
         }
-        service.presence.data_owner.clone_from(owner);
+        if has_files {
+            service.presence.data_owner.clone_from(owner);
+        }
         service.presence.kept = Some(summary.into());
         self.touch();
+    }
+
+    /// Whether the host has files of the service. Below fleet level 8, every record means that.
+    fn has_kept_files(&self, kept: &KeptData) -> bool {
+        !kept.folders.is_empty() || self.level < since::REMOVED_MIGRATIONS
     }
 
     /// Lets `status` show the folders, and an operator delete them.
     fn record_kept_folders(&mut self, host: &HostId, kept: &KeptData) {
         let is_deployed = !self.service.completed().is_empty() || self.service.active().is_some();
-        if is_deployed || self.service.presence.kept.is_none() || self.host(host).is_ok() {
+        if is_deployed || self.service.presence.kept.is_none() {
+            return;
+        }
+        let has_files = self.has_kept_files(kept);
+        let declares = self.host(host).is_ok();
+        // A host without files may have brought the same record first.
+        if has_files
+            && self.service.data_owner().is_none()
+            && (!declares || self.level >= since::REMOVED_MIGRATIONS)
+        {
+            self.service.presence.data_owner.clone_from(&kept.owner);
+        }
+        if declares {
             return;
         }
 
@@ -154,12 +179,11 @@ impl ServiceContext<'_> {
             presence.is_removed = true;
             presence.stopped = Some(Operator::new(host.as_str(), "removed before the recovery"));
         }
-        if presence.data_owner.is_none() {
-            presence.data_owner.clone_from(&kept.owner);
+        if has_files {
+            let state = RemovalState::Done { kept: kept.folders.clone() };
+            let removal = Removal { id: self.writer.revision, deletes_data: false, state };
+            presence.removals.entry(host.clone()).or_insert(removal);
         }
-        let state = RemovalState::Done { kept: kept.folders.clone() };
-        let removal = Removal { id: self.writer.revision, deletes_data: false, state };
-        presence.removals.entry(host.clone()).or_insert(removal);
         self.touch();
     }
 }

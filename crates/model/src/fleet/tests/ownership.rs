@@ -118,6 +118,7 @@ fn name_needs_level_5() {
 fn after_lost_log(old: &Fixture, is_declared: bool, level: u32) -> Fixture {
     let mut saved = Checkpoints::default();
     saved.receive(&"c1".parse().unwrap(), &mut old.fleet.assignment(&h(1)));
+    saved.list_kept_folders(|_| vec!["uploads".into()]);
     let mut enrolment = Enrolment { kept_data: saved.kept_data, ..enrolment(1, "state-1") };
     enrolment.declares.retain(|_, _| is_declared);
 
@@ -169,6 +170,7 @@ fn bring_record(new: &mut Fixture, host: u32, clusters: &[&Fixture]) {
     for old in clusters {
         saved.receive(&"c1".parse().unwrap(), &mut old.fleet.assignment(&h(1)));
     }
+    saved.list_kept_folders(|_| vec!["uploads".into()]);
     let base = enrolment(host, &format!("state-{host}"));
     let enrolment = Enrolment { kept_data: saved.kept_data, declares: BTreeMap::new(), ..base };
     assert_eq!(new.apply(Mutation::Enrol(enrolment)), Reply::Done);
@@ -225,4 +227,70 @@ fn older_backup_holds_its_release_only_if_the_kept_data_has_migrated_since() {
         bring_record(&mut backup, 1, &[&removed]);
         assert_eq!(backup.service().fits(backup.service().last_completed().unwrap()), fits);
     }
+}
+
+/// The enrolment of a host that has saved the assignment of `old`, and has kept these `folders`.
+fn with_folders(old: &Fixture, host: u32, folders: &[&str]) -> Enrolment {
+    let mut saved = Checkpoints::default();
+    saved.receive(&"c1".parse().unwrap(), &mut old.fleet.assignment(&h(1)));
+    saved.list_kept_folders(|_| folders.iter().map(ToString::to_string).collect());
+    Enrolment { kept_data: saved.kept_data, ..enrolment(host, &format!("state-{host}")) }
+}
+
+fn migrated_shop() -> Fixture {
+    let mut fixture = shop();
+    fixture.deploy("m1");
+    deploy(&mut fixture, &app_release("e", "shop"), None);
+    fixture
+}
+
+fn removed_without_files() -> Fixture {
+    let mut fixture = migrated_shop();
+    removal::remove_leaving_nothing(&mut fixture);
+    fixture
+}
+
+fn empty_cluster() -> Fixture {
+    let mut fixture = Fixture::undeployed(0);
+    fixture.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL });
+    fixture
+}
+
+#[test]
+fn older_backup_gets_the_migrations_of_a_service_without_files() {
+    let mut backup = shop();
+    rebuild::rebuild_cluster(&mut backup);
+    backup.apply(Mutation::Enrol(with_folders(&removed_without_files(), 1, &[])));
+    assert!(!backup.service().will_migrate(&release("m1")));
+    assert!(!backup.service().fits(backup.service().last_completed().unwrap()));
+}
+
+#[test]
+fn record_without_files_protects_the_database_and_leaves_the_name_free() {
+    let mut new = empty_cluster();
+    let enrolment = with_folders(&removed_without_files(), 1, &[]);
+    new.apply(Mutation::Enrol(Enrolment { declares: BTreeMap::new(), ..enrolment }));
+    assert!(new.service().is_removed() && new.service().removals().is_empty());
+    assert!(!new.service().will_migrate(&release("m1")));
+
+    new.enrol(1);
+    assert_eq!(new.service().former_owner(), Some(&"shop".parse().unwrap()));
+    deploy(&mut new, &app_release("c", "wiki"), None);
+}
+
+#[test]
+fn files_stay_protected_if_a_host_without_files_arrives_first() {
+    let mut old = migrated_shop();
+    removal::remove_leaving_data(&mut old);
+    let mut new = empty_cluster();
+    new.apply(Mutation::Enrol(with_folders(&old, 1, &[])));
+    new.apply(Mutation::Enrol(with_folders(&old, 2, &["uploads"])));
+    assert!(is_wrong_application(&push(&mut new, app_release("c", "wiki"), None)));
+}
+
+#[test]
+fn host_saves_nothing_of_a_service_without_files_or_database() {
+    let mut old = shop();
+    removal::remove_leaving_nothing(&mut old);
+    assert!(with_folders(&old, 1, &[]).kept_data.is_empty());
 }

@@ -95,9 +95,17 @@ fn report_ends_only_its_own_removal() {
 
 /// Removes the service from all hosts. Only `h1` finishes, and keeps a folder.
 pub(super) fn remove_leaving_data(fixture: &mut Fixture) {
+    remove_leaving(fixture, vec!["uploads".into()]);
+}
+
+pub(super) fn remove_leaving_nothing(fixture: &mut Fixture) {
+    remove_leaving(fixture, Vec::new());
+}
+
+fn remove_leaving(fixture: &mut Fixture, kept: Vec<String>) {
     undeclare(fixture, 1);
     assert_eq!(remove(fixture, &[]), Reply::Done);
-    let state = RemovalState::Done { kept: vec!["uploads".into()] };
+    let state = RemovalState::Done { kept };
     fixture.report(1, Report::Removal { id: fixture.fleet.revision, state });
 }
 

@@ -54,9 +54,10 @@ impl World {
             }
         }
 
-        if !self.recoveries.removal.is_for_other_application {
-            enrolment.kept_data.clone_from(&node.checkpoints.kept_data);
-        }
+        let mut saved = node.checkpoints.clone();
+        let is_deleted = self.recoveries.removal.is_for_other_application;
+        saved.list_kept_folders(|_| if is_deleted { Vec::new() } else { vec!["data".into()] });
+        enrolment.kept_data = saved.kept_data;
 
         let level = self.adoption_level(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
