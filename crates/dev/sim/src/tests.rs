@@ -206,6 +206,11 @@ fn excluded_migrator_does_not_deadlock_a_joint_push() {
 }
 
 #[test]
+fn staged_secret_keeps_the_version_that_an_adopted_host_changes_to() {
+    assert_passes("--recoveries --fast --cron --replay 1701142056 --items 0,2,12,15,17,21");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

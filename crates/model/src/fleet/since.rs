@@ -201,5 +201,7 @@ pub const ORIGINS: u32 = 8;
 /// Hosts save the migrations of a removed service, even without its files. An outdated log holds
 /// the release of such a service if it may have migrated since.
 pub const REMOVED_MIGRATIONS: u32 = 8;
+/// Staging a secret after an adoption keeps the version that a host is still changing to.
+pub const ADOPTED_SECRET_CHANGES: u32 = 8;
 /// `abort --leave` ends a rollback after a downtime, if a restore has ruled out its way back.
 pub const UNDONE_ROLLBACKS: u32 = 8;

@@ -156,7 +156,16 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn prune_secrets(&mut self) {
         let open = [self.service.active(), self.service.next()].into_iter().flatten();
         let mut used: Vec<Option<Fence>> = open.map(|it| it.target.as_ref()?.secrets).collect();
-        used.push(self.service.secrets.current);
+        let current = self.service.secrets.current;
+        used.push(current);
+        // An adopted change of secrets still completes if the last host finishes it.
+        let is_replaced = current.is_some_and(|it| it.incarnation == self.writer.incarnation);
+        if let Some(adoption) = &self.service.adoption
+            && !is_replaced
+            && self.level >= since::ADOPTED_SECRET_CHANGES
+        {
+            used.extend(adoption.checkpoint.summary.targets.iter().map(|target| target.secrets));
+        }
         self.service.secrets.versions.retain(|version| used.contains(&Some(version.id)));
     }
 
