@@ -211,6 +211,11 @@ fn staged_secret_keeps_the_version_that_an_adopted_host_changes_to() {
 }
 
 #[test]
+fn halted_downtime_ends_after_the_verdict_on_an_earlier_migration() {
+    assert_passes("--recoveries --gates --data --replay 1701135978 --items 4,18,27,55");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

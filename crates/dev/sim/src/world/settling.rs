@@ -94,6 +94,16 @@ impl World {
                     );
                 }
                 RolloutPhase::Halted { during: HaltedPhase::Rolling, why } => {
+                    // The refusal of an abort asks for the verdict on an earlier migration.
+                    for (release, migrations) in service.migrations() {
+                        let is_unknown = migrations
+                            .states()
+                            .any(|(_, state)| matches!(state, MigrationState::Unknown { .. }));
+                        if is_unknown && target.as_ref() != Some(release) {
+                            let (release, verdict) = (release.clone(), Verdict::Retry);
+                            requests.push(Request::ResolveMigration { release, verdict });
+                        }
+                    }
                     // A rollback cannot be undone.
                     requests.push(Request::Abort { leave: rollout.is_rollback() });
                     // After a downtime's migration, it cannot be left either.
