@@ -216,6 +216,11 @@ fn halted_downtime_ends_after_the_verdict_on_an_earlier_migration() {
 }
 
 #[test]
+fn restore_keeps_the_secrets_that_the_hosts_have_finished_changing_to() {
+    assert_passes("--recoveries --fast --replay 1701145156 --items 0,1,2,3,4,5,6,7,8,9");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

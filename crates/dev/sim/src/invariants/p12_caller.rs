@@ -134,6 +134,16 @@ fn was_migration_undone(world: &World, service: &Service, rollout: &Rollout) -> 
         )
 }
 
+/// Whether the rollout is a lost log's change of secrets, which the hosts finished before a backup
+/// was restored. Its version is then the current one, so its rollback changes no host.
+fn has_adopted_secrets(world: &World, service: &Service, rollout: &Rollout) -> bool {
+    let is_restored = world.fleet.predecessors.last().is_some_and(|it| rollout.id.0 <= it.last.0);
+    is_restored
+        && rollout.changes_secrets()
+        && world.recoveries.lost_clusters > 1
+        && service.last_completed() == rollout.target.as_ref()
+}
+
 fn check_outcome(
     world: &World,
     overrides: &Overrides,
@@ -198,6 +208,11 @@ fn check_outcome(
                     rollout.id
                 );
                 return Err(("P12", text));
+            }
+            if world
+                .exempts(Exception::AdoptedSecrets, has_adopted_secrets(world, service, rollout))
+            {
+                return Ok(());
             }
             check_rolled_back(world, overrides, number, rollout)
         }
