@@ -103,7 +103,7 @@ impl Hold {
         let is_suspended = recovery.is_stopped && self.rollout.is_some();
         let roll_back = match recovery.is_unproven {
             true => {
-                "check that the earlier release works with the failed rollout's migration, and roll back: "
+                "check that the earlier release works with the migrated database, and roll back: "
             }
             false => "roll back: ",
         };
