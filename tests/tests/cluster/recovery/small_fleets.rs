@@ -95,6 +95,38 @@ async fn restore_on_a_reset_host_keeps_release_and_secrets() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn older_backup_keeps_the_migration_of_a_service_removed_without_files() -> Result<()> {
+    let mut site = Site::start(1).await?;
+    let backup = site.fixture.dir().join("fleet.backup").display().to_string();
+    site.run(&format!("cluster backup --to {backup}")).await?;
+    site.deploy().await?;
+    site.run("stop --reason test --yes --wait").await?;
+
+    let config = site.fixture.fleet.agents[0].config.clone();
+    let declared = fs::read_to_string(&config)?;
+    fs::write(&config, declared.replace("service.web", "service.other"))?;
+    site.fixture.fleet.kill(0)?;
+    site.fixture.fleet.start(0)?;
+    wait_for_output(&site.fixture, "status", "no host has it in its configuration").await?;
+    site.run("remove web --delete-data --yes").await?;
+
+    site.fixture.fleet.kill(0)?;
+    fs::remove_dir_all(site.state_dir(0).join("raft"))?;
+    assert_eq!(reset(&site, 0)?.0, 0);
+    fs::write(&config, declared)?;
+    site.fixture.fleet.start(0)?;
+    let restore = format!("cluster recover --from {backup} --lost h1 --reason lost --yes");
+    poll_until("the agent restores the backup", async || site.run(&restore).await.ok()).await?;
+
+    wait_for_output(&site.fixture, "status", "a migration with downtime may have broken").await?;
+    assert!(service_pids(&site.fixture.fleet.agents[0]).is_empty());
+    let migrations = site.run("migration show web").await?;
+    assert_eq!(migrations.matches("succeeded").count(), 2, "{migrations}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn drained_hosts_and_stopped_services_stay_down() -> Result<()> {
     let mut site = Site::start(2).await?;
     site.run("hosts drain h2 --reason test --wait").await?;

@@ -132,6 +132,7 @@ impl Fleet {
                 .collect(),
             removals: self.assigned_removals(host),
             kept_data: self.kept_data(),
+            deployed_elsewhere: self.deployed_elsewhere(record),
             trails: self.assigned_trails(record),
             ahead: record
                 .services
@@ -198,7 +199,8 @@ impl Fleet {
                     && new.retreats() == old.retreats()
                     && new.ahead() == old.ahead()
                     && new.secrets == old.secrets
-                    && new.kept_data() == old.kept_data()
+                    && new.kept_data(self.level) == old.kept_data(self.level)
+                    && new.deployed_at() == old.deployed_at()
                     && new.wanted_releases() == old.wanted_releases()
                     && queued_upload(new) == queued_upload(old)
                     && self.summary(new) == before.summary(old)

@@ -83,9 +83,12 @@ pub struct Assignment {
     /// The removed services that the host is to delete.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<ServiceName, AssignedRemoval>,
-    /// The records that the host saves if it has kept data of these removed services.
+    /// The records that the host saves if these removed services have left data or a database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kept_data: BTreeMap<ServiceName, KeptData>,
+    /// When each service that the host does not declare was last deployed, from fleet level 8 on.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub deployed_elsewhere: BTreeMap<ServiceName, crate::time::WallTime>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub jobs: BTreeMap<ServiceName, AssignedJobs>,
     /// The services that the host has reported as out of service, other than for a change.

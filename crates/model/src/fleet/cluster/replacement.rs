@@ -72,25 +72,33 @@ impl Fleet {
         if self.level >= since::LOST_HOSTS {
             self.lost_hosts.extend(lost_hosts.clone());
         }
-        if !has_adopted {
-            return;
+        if *has_adopted {
+            self.keep_adopted_hosts(replaced);
         }
 
+        let mut writer = EventWriter::new(self.revision, self.incarnation, WallTime(0));
+        for (name, adopted) in services {
+            let Ok(mut context) = self.context(name, &mut writer) else { continue };
+            if *has_adopted {
+                context.merge_adopted(adopted, adopted.adopted_position() > Some(backup_position));
+                context.merge_removed(adopted, backup_position);
+                context.start_merged_hosts();
+            } else {
+                // Hosts without services may still have brought the records of removed ones.
+                context.merge_removed(adopted, backup_position);
+            }
+        }
+    }
+
+    /// Adds the hosts and the services that only the `replaced` cluster has.
+    fn keep_adopted_hosts(&mut self, replaced: &Self) {
         for (host, record) in replaced.present() {
             if self.hosts.get(host).is_none_or(|existing| existing.departed.is_some()) {
                 self.hosts.insert(host.clone(), record.clone().into());
             }
         }
-        let mut writer = EventWriter::new(self.revision, self.incarnation, WallTime(0));
-        for (name, adopted) in services {
+        for name in replaced.services.keys() {
             self.services.entry(name.clone()).or_default();
-            let Ok(mut context) = self.context(name, &mut writer) else { continue };
-            let position = adopted.adopted_position();
-            context.merge_adopted(adopted, position > Some(backup_position));
-            if adopted.removed_adoption() > position.max(Some(backup_position)) {
-                context.merge_removed(adopted);
-            }
-            context.start_merged_hosts();
         }
     }
 
@@ -130,10 +138,18 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// P2 and P14: merges the database of a service that was removed after the adoption of a newer
-    /// checkpoint. The removal is not repeated, because the log may have hosts that still run the
-    /// service, and they would lose its secrets.
-    fn merge_removed(&mut self, removed: &Service) {
+    /// P2 and P14: merges the database of a removed service, if its state was newer than the log.
+    /// The removal is not repeated, because the log may have hosts that still run the service, and
+    /// they would lose its secrets.
+    fn merge_removed(&mut self, removed: &Service, backup_position: Fence) {
+        let merged = removed.adopted_position().max(Some(backup_position));
+        // The hosts offer their records again, but the backup's release could start before that.
+        let has_migrated = removed.kept_position() > merged
+            && self.service.lacks_migration_of(removed.migrations());
+        if removed.removed_adoption() <= merged && !has_migrated {
+            return;
+        }
+
         self.end_outdated_work(removed);
         if removed.database_since() > self.service.database_since() {
             self.start_over();

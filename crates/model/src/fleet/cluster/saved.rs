@@ -35,6 +35,9 @@ impl Checkpoints {
         if assignment.level >= since::ADOPTION {
             self.level = assignment.level;
         }
+        self.kept_data.retain(|name, kept| {
+            assignment.deployed_elsewhere.get(name).is_none_or(|at| !kept.ends_at(*at))
+        });
         for (name, kept) in &assignment.kept_data {
             if self.kept_data.get(name).is_none_or(|saved| kept.replaces(saved)) {
                 self.kept_data.insert(name.clone(), kept.clone());
@@ -78,10 +81,9 @@ impl Checkpoints {
 
     /// Lists the folders of each removed service, and drops the records that protect nothing.
     pub fn list_kept_folders(&mut self, list: impl Fn(&ServiceName) -> Vec<String>) {
-        let keeps_databases = self.level >= since::REMOVED_MIGRATIONS;
         self.kept_data.retain(|name, kept| {
             kept.folders = list(name);
-            !kept.folders.is_empty() || (keeps_databases && kept.has_database())
+            kept.protects_anything()
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Takes the state of a removed service's database from a host that has kept its data.
+//! Takes the state of a removed service's database from the record that a host has saved.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,7 +6,8 @@ use super::state::DatabaseState;
 use crate::{
     HostId, ReleaseId, Revision,
     fleet::{
-        MigrationState, Migrations, Summary, UNPROVEN_MIGRATION, context::ServiceContext, since,
+        MigrationState, Migrations, Service, Summary, UNPROVEN_MIGRATION, context::ServiceContext,
+        since,
     },
 };
 
@@ -21,6 +22,18 @@ impl Migrations {
             }
         }
         record
+    }
+}
+
+impl Service {
+    /// Whether the `records` show a migration or a result that this state does not have.
+    pub(in crate::fleet) fn lacks_migration_of(
+        &self,
+        records: &BTreeMap<ReleaseId, Arc<Migrations>>,
+    ) -> bool {
+        records.iter().any(|(release, record)| {
+            self.migrations().get(release).is_none_or(|own| own.fleet != record.fleet)
+        })
     }
 }
 
@@ -44,10 +57,7 @@ impl ServiceContext<'_> {
         self.record_contracted(summary.contracted);
 
         // P14: a log from before the removal has releases, and the record cannot vouch for them.
-        let has_unseen_migration = records.iter().any(|(release, record)| {
-            self.service.migrations().get(release).is_none_or(|own| own.fleet != record.fleet)
-        });
-        if has_unseen_migration && self.level >= since::REMOVED_MIGRATIONS {
+        if self.service.lacks_migration_of(records) && self.level >= since::REMOVED_MIGRATIONS {
             let completed = self.service.completed().to_vec();
             self.service.database.mark_broken(&completed);
         }

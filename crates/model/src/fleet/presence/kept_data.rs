@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ApplicationName, Fence, HostId, ReleaseId, ServiceName,
     fleet::{
-        Fleet, Migrations, Operator, Removal, RemovalState, Service, Summary, Trail,
+        Fleet, Host, Migrations, Operator, Outcome, Removal, RemovalState, Service, Summary, Trail,
         context::{EventWriter, ServiceContext},
         since,
     },
+    time::WallTime,
 };
 
 /// The part of a removed service's state that protects its data.
@@ -29,11 +30,24 @@ pub struct KeptData {
     trail: Trail,
     /// The folders with data. The host fills this in.
     pub folders: Vec<String>,
+    /// The service has a database, so a host without folders saves the record too.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    has_database: bool,
 }
 
 impl KeptData {
-    pub(in crate::fleet) fn has_database(&self) -> bool {
-        !self.migrations.is_empty() || self.summary.floor.generation > 0
+    pub(in crate::fleet) fn protects_anything(&self) -> bool {
+        self.has_database || !self.folders.is_empty()
+    }
+
+    /// Whether a rollout that completed on other hosts has outdated this record. The record of a
+    /// host's own files stays.
+    pub(in crate::fleet) fn ends_at(&self, deployed_at: WallTime) -> bool {
+        self.folders.is_empty() && self.saved_at() < Some(deployed_at)
+    }
+
+    fn saved_at(&self) -> Option<WallTime> {
+        self.summary.safeguards.milestone.map(|milestone| milestone.at)
     }
 
     /// An outdated log must not overwrite a record before it has taken it.
@@ -41,9 +55,11 @@ impl KeptData {
         self.trail.knows(&saved.summary)
     }
 
-    /// Whether a release has completed since, whose checkpoint protects the data.
+    /// Whether a release has completed since, whose checkpoint protects the data, or another
+    /// application has taken the service.
     pub(in crate::fleet) fn ends_with(&self, summary: &Summary) -> bool {
-        !summary.completed.is_empty() && summary.milestone() > self.summary.milestone()
+        (!summary.completed.is_empty() && summary.milestone() > self.summary.milestone())
+            || summary.safeguards.database_since > self.summary.safeguards.database_since
     }
 }
 
@@ -54,7 +70,7 @@ impl Summary {
 }
 
 impl Service {
-    pub(in crate::fleet) fn kept_data(&self) -> Option<KeptData> {
+    pub(in crate::fleet) fn kept_data(&self, level: u32) -> Option<KeptData> {
         let has_data = self.data_owner().is_some() || self.is_removed();
         if !has_data || !self.completed().is_empty() {
             return None;
@@ -68,13 +84,28 @@ impl Service {
         let mut migrations = self.migrations().clone();
         migrations.retain(|id, _| self.rollouts().is_empty() || self.release(id).is_some());
         migrations.values_mut().for_each(|record| Arc::make_mut(record).discard_output());
+        let has_database = level >= since::REMOVED_MIGRATIONS
+            && (!migrations.is_empty() || summary.floor.generation > 0);
         Some(KeptData {
             owner: self.data_owner().or(self.former_owner()).cloned(),
             summary: summary.into(),
             migrations,
             trail,
             folders: Vec::new(),
+            has_database,
         })
+    }
+
+    /// When the last completed rollout began, unless the service was removed since.
+    pub(in crate::fleet) fn deployed_at(&self) -> Option<WallTime> {
+        self.last_completed()?;
+        let last = self.rollouts().values().rfind(|it| it.outcome() == Some(&Outcome::Completed));
+        last.map(|rollout| rollout.began)
+    }
+
+    /// The position of the adopted record of kept data in its log.
+    pub(in crate::fleet) fn kept_position(&self) -> Option<Fence> {
+        self.presence.kept.as_ref()?.milestone()
     }
 
     /// A record does not extend the service's own trail, because it says nothing about releases.
@@ -85,23 +116,34 @@ impl Service {
     }
 
     /// Whether the record is newer than this state. An operator's later decisions must stay.
-    fn lacks(&self, KeptData { summary, .. }: &KeptData) -> bool {
-        let saved_at = summary.safeguards.milestone.map(|milestone| milestone.at);
-        if self.rollouts().values().any(|rollout| Some(rollout.began) > saved_at) {
+    fn lacks(&self, kept: &KeptData) -> bool {
+        if self.rollouts().values().any(|rollout| Some(rollout.began) > kept.saved_at()) {
             return false;
         }
 
         // A checkpoint without a completed release names no owner.
         let lacks_owner =
             self.adoption.is_some() && self.completed().is_empty() && self.presence.kept.is_none();
-        lacks_owner || !self.kept_trail().knows(summary)
+        lacks_owner || !self.kept_trail().knows(&kept.summary)
     }
 }
 
 impl Fleet {
     pub(in crate::fleet) fn kept_data(&self) -> BTreeMap<ServiceName, KeptData> {
         let services = self.services.iter().filter(|_| self.level >= since::KEPT_DATA);
-        services.filter_map(|(name, it)| Some((name.clone(), it.kept_data()?))).collect()
+        services.filter_map(|(name, it)| Some((name.clone(), it.kept_data(self.level)?))).collect()
+    }
+
+    /// Tells a host which of its records have ended. For its own services, its checkpoints do that.
+    pub(in crate::fleet) fn deployed_elsewhere(
+        &self,
+        host: &Host,
+    ) -> BTreeMap<ServiceName, WallTime> {
+        if self.level < since::REMOVED_MIGRATIONS {
+            return BTreeMap::new();
+        }
+        let others = self.services.iter().filter(|(name, _)| !host.services.contains_key(*name));
+        others.filter_map(|(name, it)| Some((name.clone(), it.deployed_at()?))).collect()
     }
 
     pub(in crate::fleet) fn adopt_kept_data(
@@ -111,6 +153,17 @@ impl Fleet {
         writer: &mut EventWriter,
     ) {
         for (name, kept) in records.iter().filter(|(name, _)| !name.is_system()) {
+            // If the cluster has deployed the service and was never recovered, the record is old or
+            // comes from another fleet.
+            let is_deployed = self.services.get(name).is_some_and(|it| it.deployed_at().is_some());
+            if kept.folders.is_empty()
+                && self.predecessors.is_empty()
+                && is_deployed
+                && self.level >= since::REMOVED_MIGRATIONS
+            {
+                continue;
+            }
+
             let is_news = self.services.entry(name.clone()).or_default().lacks(kept);
             if is_news && let Some(fence) = kept.summary.milestone() {
                 self.pass_incarnation(fence.incarnation, writer);
@@ -127,7 +180,7 @@ impl Fleet {
 
 impl ServiceContext<'_> {
     fn adopt_safeguards(&mut self, host: &HostId, kept: &KeptData) {
-        let KeptData { owner, summary, migrations, trail: _, folders: _ } = kept;
+        let KeptData { owner, summary, migrations, trail: _, folders: _, has_database: _ } = kept;
         let has_files = self.has_kept_files(kept);
         self.adopt_kept_database(host, summary, migrations);
 

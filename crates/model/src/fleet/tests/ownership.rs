@@ -294,3 +294,54 @@ fn host_saves_nothing_of_a_service_without_files_or_database() {
     removal::remove_leaving_nothing(&mut old);
     assert!(with_folders(&old, 1, &[]).kept_data.is_empty());
 }
+
+#[test]
+fn record_ends_once_the_service_is_deployed_on_other_hosts() {
+    let mut fixture = removed_without_files();
+    let mut saved = Checkpoints::default();
+    let mut has_record = |fixture: &Fixture| {
+        saved.receive(&"c1".parse().unwrap(), &mut fixture.fleet.assignment(&h(1)));
+        saved.list_kept_folders(|_| Vec::new());
+        saved.kept_data.contains_key(&web())
+    };
+    assert!(has_record(&fixture));
+    fixture.enrol(2);
+    assert!(has_record(&fixture));
+
+    fixture.deploy("c");
+    // All of the fixture's commands have the same time.
+    fixture.fleet.services.get_mut(&web()).unwrap().edit(|web| {
+        let last = web.rollouts.values_mut().next_back().unwrap();
+        Arc::make_mut(last).began = WallTime(2000);
+    });
+    assert!(!has_record(&fixture));
+}
+
+#[test]
+fn record_outlasts_an_assignment_of_a_lower_level() {
+    let mut saved = Checkpoints::default();
+    saved.receive(&"c1".parse().unwrap(), &mut removed_without_files().fleet.assignment(&h(1)));
+    saved.receive(&"c2".parse().unwrap(), &mut Assignment { level: LEVEL_7, ..Default::default() });
+    saved.list_kept_folders(|_| Vec::new());
+    assert!(saved.kept_data.contains_key(&web()));
+}
+
+#[test]
+fn record_of_another_fleet_does_not_hold_a_deployed_service() {
+    let mut other = shop();
+    other.apply(Mutation::Enrol(with_folders(&removed_without_files(), 2, &[])));
+    assert!(other.service().fits(other.service().last_completed().unwrap()));
+    assert!(other.service().will_migrate(&release("m1")));
+}
+
+#[test]
+fn restore_holds_the_release_before_any_host_offers_its_record() {
+    let mut replaced = empty_cluster();
+    replaced.apply(Mutation::Enrol(with_folders(&removed_without_files(), 1, &[])));
+    let mut backup = shop();
+    backup.fleet.level = LEVEL_7;
+    let position = Fence { incarnation: backup.fleet.incarnation, revision: backup.fleet.revision };
+    backup.fleet.keep_adopted(&replaced.fleet, position);
+    assert!(!backup.service().will_migrate(&release("m1")));
+    assert!(!backup.service().fits(backup.service().last_completed().unwrap()));
+}
