@@ -158,13 +158,15 @@ impl ServiceContext<'_> {
         let mut used: Vec<Option<Fence>> = open.map(|it| it.target.as_ref()?.secrets).collect();
         let current = self.service.secrets.current;
         used.push(current);
-        // An adopted change of secrets still completes if the last host finishes it.
+        // During an adoption, each host that arrives or finishes may make another version current.
         let is_replaced = current.is_some_and(|it| it.incarnation == self.writer.incarnation);
         if let Some(adoption) = &self.service.adoption
             && !is_replaced
             && self.level >= since::ADOPTED_SECRET_CHANGES
         {
-            used.extend(adoption.checkpoint.summary.targets.iter().map(|target| target.secrets));
+            let summary = &adoption.checkpoint.summary;
+            used.extend(summary.targets.iter().map(|target| target.secrets));
+            used.push(summary.secrets);
         }
         self.service.secrets.versions.retain(|version| used.contains(&Some(version.id)));
     }
