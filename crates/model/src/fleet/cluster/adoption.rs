@@ -204,6 +204,10 @@ impl ServiceContext<'_> {
     fn adopt_checkpoint(&mut self, checkpoint: &Checkpoint, by: &Operator) {
         if checkpoint.summary.safeguards.database_since > self.service.database_since() {
             self.leave_database();
+            // A record from before this takeover may have named the former owner.
+            if self.level >= since::REMOVED_MIGRATIONS {
+                self.service.presence.forget_former_owner();
+            }
         }
         self.service.adopt(&checkpoint.summary, by, self.writer.revision);
 

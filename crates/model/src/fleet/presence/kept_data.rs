@@ -116,8 +116,14 @@ impl Service {
     }
 
     /// Whether the record is newer than this state. An operator's later decisions must stay.
-    fn lacks(&self, kept: &KeptData) -> bool {
+    fn lacks(&self, kept: &KeptData, level: u32) -> bool {
         if self.rollouts().values().any(|rollout| Some(rollout.began) > kept.saved_at()) {
+            return false;
+        }
+        // Another application has taken the service since.
+        if level >= since::REMOVED_MIGRATIONS
+            && kept.summary.safeguards.database_since < self.database_since()
+        {
             return false;
         }
 
@@ -164,7 +170,7 @@ impl Fleet {
                 continue;
             }
 
-            let is_news = self.services.entry(name.clone()).or_default().lacks(kept);
+            let is_news = self.services.entry(name.clone()).or_default().lacks(kept, self.level);
             if is_news && let Some(fence) = kept.summary.milestone() {
                 self.pass_incarnation(fence.incarnation, writer);
             }

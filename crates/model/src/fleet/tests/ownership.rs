@@ -345,3 +345,21 @@ fn restore_holds_the_release_before_any_host_offers_its_record() {
     assert!(!backup.service().will_migrate(&release("m1")));
     assert!(!backup.service().fits(backup.service().last_completed().unwrap()));
 }
+
+#[test]
+fn old_record_does_not_make_the_new_owner_start_over_again() {
+    let mut old = removed_without_files();
+    let record = with_folders(&old, 2, &[]);
+    old.enrol(1);
+    push(&mut old, app_release("c", "wiki"), None);
+    let holdings = Holdings { is_parked: true, ..adoption::holdings_of(&old, 1) };
+    let disk = Enrolment { holdings: [(web(), holdings)].into(), ..enrolment(1, "state-1") };
+
+    for order in [[&record, &disk], [&disk, &record]] {
+        let mut new = empty_cluster();
+        for enrolment in order {
+            new.apply(Mutation::Enrol(enrolment.clone()));
+        }
+        assert_eq!(new.service().former_owner(), None);
+    }
+}
