@@ -221,6 +221,11 @@ fn restore_keeps_the_secrets_that_the_hosts_have_finished_changing_to() {
 }
 
 #[test]
+fn adoption_does_not_complete_a_first_release_that_then_fails() {
+    assert_passes("--recoveries --replay 1701150930 --items 0,1,5,6,7,8,11");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

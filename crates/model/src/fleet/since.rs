@@ -203,5 +203,7 @@ pub const ORIGINS: u32 = 8;
 pub const REMOVED_MIGRATIONS: u32 = 8;
 /// Staging a secret after an adoption keeps the version that a host is still changing to.
 pub const ADOPTED_SECRET_CHANGES: u32 = 8;
+/// An adoption does not complete a release that its hosts are still starting.
+pub const ADOPTED_STARTS: u32 = 8;
 /// `abort --leave` ends a rollback after a downtime, if a restore has ruled out its way back.
 pub const UNDONE_ROLLBACKS: u32 = 8;

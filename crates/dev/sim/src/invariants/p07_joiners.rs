@@ -33,7 +33,13 @@ pub(crate) fn on_entry(world: &World, applied: &AppliedEntry<'_>) -> Verdict {
             let is_stranded = world.recoveries.lost_clusters > 0
                 && matches!(applied.request(), Some(Request::ChangeSecrets(_)))
                 && same_code.is_some_and(|it| it.is_irreversible() || it.secrets.is_outdated());
+            // An adoption has no rollout, and completes a release once a host serves it.
+            let is_served = world.service_number(name).is_some_and(|number| {
+                world.hosts.iter().any(|host| host.disks[number].ledger.serving.as_ref() == last)
+            });
+            let is_adopted = service.adoption.is_some() && last.is_some() && is_served;
             if !proven.is_some_and(|rollout| rollout.is_proven())
+                && !is_adopted
                 && !world.exempts(Exception::SecretsWhileStopped, is_stopped)
                 && !world.exempts(Exception::SecretsAfterLoss, is_stranded)
             {

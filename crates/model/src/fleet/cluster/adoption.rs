@@ -43,6 +43,9 @@ pub struct Adoption {
     /// The hosts that were granted the secrets because they already store values, with the batches
     /// that each stores.
     holders: BTreeMap<HostId, BTreeSet<BatchId>>,
+    /// The hosts whose release may still fail to start, so that they prove nothing about it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    starting: BTreeSet<HostId>,
 }
 
 impl Adoption {
@@ -163,6 +166,7 @@ impl ServiceContext<'_> {
         self.service.secrets.add_versions(&holdings.checkpoint.versions);
         self.adopt_proofs(holdings);
         self.adopt_migrations(host, holdings);
+        self.set_starting(host, holdings.is_starting && self.level >= since::ADOPTED_STARTS);
         self.review_adoption();
         self.adopt_grant(host, holdings);
         self.adopt_database(holdings);
@@ -238,6 +242,18 @@ impl ServiceContext<'_> {
         secrets.grant_to_holder(host, &mut adoption.holders);
     }
 
+    /// Records whether an adopted host is still starting its release. Returns whether that is news.
+    pub(in crate::fleet) fn set_starting(&mut self, host: &HostId, is_starting: bool) -> bool {
+        let Some(adoption) = self.service.adoption.as_mut().map(Arc::make_mut) else {
+            return false;
+        };
+        if is_starting {
+            adoption.starting.insert(host.clone())
+        } else {
+            adoption.starting.remove(host)
+        }
+    }
+
     fn adopt_proofs(&mut self, holdings: &Holdings) {
         let Some(adoption) = self.service.adoption.as_mut().map(Arc::make_mut) else { return };
         let completed = holdings.checkpoint.summary.completed.iter().map(|release| &release.id);
@@ -250,11 +266,13 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn review_adoption(&mut self) {
         let Some(adoption) = self.service.adoption.clone() else { return };
         let summary = &adoption.checkpoint.summary;
-        let serving = self.members().filter(|(_, it)| it.parked.is_none() && !it.stands_by);
+        let serving = || self.members().filter(|(_, it)| it.parked.is_none() && !it.stands_by);
         let running: BTreeSet<Release> =
-            serving.filter_map(|(_, host_service)| host_service.current.clone()).collect();
+            serving().filter_map(|(_, host_service)| host_service.current.clone()).collect();
+        let has_started =
+            serving().any(|(host, it)| it.current.is_some() && !adoption.starting.contains(host));
         let service = &mut *self.service;
-        service.releases.adopt_completed(summary, &running);
+        service.releases.adopt_completed(summary, &running, has_started);
         let completed = service.last_completed().cloned();
         service.rollouts.keep_running(&running, completed.as_ref());
 

@@ -114,6 +114,9 @@ pub struct Checkpoint {
 pub struct Holdings {
     pub checkpoint: Checkpoint,
     pub running: Option<Release>,
+    /// The host is still starting `running`, and has no release to go back to.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub is_starting: bool,
     /// The releases that the host was allowed to start, which proves that their migrations
     /// succeeded (P3).
     pub started: BTreeSet<ReleaseId>,
@@ -231,7 +234,11 @@ impl Holdings {
         let change = ledger.change.as_ref().filter(|change| !change.for_system);
         // The fleet has decided that this drained host must not return with its old release.
         let is_withdrawn = change.is_some_and(|it| it.phase == Phase::Parked && it.goal.is_none());
+        let level = saved.as_ref().map_or(0, |saved| saved.summary.safeguards.level);
         Self {
+            is_starting: level >= since::ADOPTED_STARTS
+                && ledger.serving.is_none()
+                && running.is_some(),
             checkpoint: saved.unwrap_or_else(|| {
                 Checkpoint::partial(ledger.fence, running, ledger.policy.clone())
             }),

@@ -322,6 +322,12 @@ impl Fleet {
             };
         }
         context.adopt_holdings(host, claim);
+        if self.level >= since::ADOPTED_STARTS {
+            for (member, host_service) in self.hosts_declaring(name) {
+                context.set_starting(member, host_service.claim().is_some_and(|it| it.is_starting));
+            }
+            context.review_adoption();
+        }
         Ok(std::mem::take(context.service))
     }
 }

@@ -61,6 +61,7 @@ impl ServiceContext<'_> {
         host_service.current = release.cloned();
         // Until a release has completed, a host that runs nothing does not count as lost capacity.
         host_service.counted &= release.is_some() || has_completed;
+        self.set_starting(host, false);
         self.review_adoption();
         release.into_iter().for_each(|release| self.reconcile_running_release(host, release));
         release.into_iter().for_each(|release| self.detect_lost_secrets(release));
@@ -106,6 +107,8 @@ impl ServiceContext<'_> {
         self.set_availability(host, availability);
         if availability != Availability::In {
             self.host_mut(host)?.out_reason = Some(reason.to_owned());
+        } else if self.set_starting(host, false) {
+            self.review_adoption();
         }
         let kind =
             EventKind::Availability { availability, reason: reason.to_owned(), tail: tail.clone() };

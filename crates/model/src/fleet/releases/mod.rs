@@ -110,10 +110,12 @@ impl Releases {
     }
 
     /// Chooses the completed releases from the adopted checkpoint and from what the hosts run.
+    /// `has_started` says whether any of those hosts has finished starting its release.
     pub(in crate::fleet) fn adopt_completed(
         &mut self,
         summary: &Summary,
         running: &BTreeSet<Release>,
+        has_started: bool,
     ) {
         self.completed.clone_from(&summary.completed);
         let is_good = |release: &&Release| !summary.safeguards.quarantine.contains_key(&release.id);
@@ -124,6 +126,7 @@ impl Releases {
         let moves_job = summary.safeguards.level >= since::JOB_MOVES
             && release.may_move_job(summary.completed.last());
         let is_fully_deployed = running.len() == 1
+            && has_started
             && summary.targets.first() == Some(release)
             && !summary.is_stalled
             && !summary.policy.is_gated()

@@ -102,6 +102,21 @@ fn rollout_completes_when_the_last_host_finishes() {
 }
 
 #[test]
+fn release_that_is_still_starting_completes_only_once_it_serves() {
+    let old = half_rolled_out();
+    let mut new = Fixture::undeployed(0);
+    new.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL });
+    join(&mut new, 1, Holdings { is_starting: true, ..holdings_of(&old, 1) });
+    assert_eq!(new.service().completed(), [release("a")]);
+    new.report_availability(1, Availability::Out, Cause::Release);
+    assert!(new.service().awaits_choice());
+
+    new.report_availability(1, Availability::In, Cause::Infrastructure);
+    assert_eq!(new.service().completed(), [release("a"), release("b")]);
+    assert!(!new.service().is_mixed());
+}
+
+#[test]
 fn migration_is_unknown_until_a_host_proves_it() {
     let mut old = Fixture::at_newest_level(2);
     old.push_accepted("m1");
