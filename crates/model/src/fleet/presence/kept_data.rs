@@ -96,11 +96,11 @@ impl Service {
         })
     }
 
-    /// When the last completed rollout began, unless the service was removed since.
+    /// When the last completed rollout ended, unless the service was removed since.
     pub(in crate::fleet) fn deployed_at(&self) -> Option<WallTime> {
         self.last_completed()?;
         let last = self.rollouts().values().rfind(|it| it.outcome() == Some(&Outcome::Completed));
-        last.map(|rollout| rollout.began)
+        last?.ended
     }
 
     /// The position of the adopted record of kept data in its log.

@@ -312,7 +312,7 @@ fn record_ends_once_the_service_is_deployed_on_other_hosts() {
     // All of the fixture's commands have the same time.
     fixture.fleet.services.get_mut(&web()).unwrap().edit(|web| {
         let last = web.rollouts.values_mut().next_back().unwrap();
-        Arc::make_mut(last).began = WallTime(2000);
+        Arc::make_mut(last).ended = Some(WallTime(2000));
     });
     assert!(!has_record(&fixture));
 }
