@@ -43,6 +43,11 @@ impl Trail {
         })
     }
 
+    /// Whether both trails have an entry of the same log.
+    pub(in crate::fleet) fn overlaps(&self, other: &Self) -> bool {
+        self.milestones.iter().any(|milestone| other.milestones.contains(milestone))
+    }
+
     pub(in crate::fleet) fn accept_until(&mut self, fence: Fence) {
         self.accepted_until = self.accepted_until.max(Some(fence));
     }

@@ -159,12 +159,14 @@ impl Fleet {
         writer: &mut EventWriter,
     ) {
         for (name, kept) in records.iter().filter(|(name, _)| !name.is_system()) {
-            // If the cluster has deployed the service and was never recovered, the record is old or
-            // comes from another fleet.
-            let is_deployed = self.services.get(name).is_some_and(|it| it.deployed_at().is_some());
+            // A host may come from another fleet that had a service of this name. A log that went back
+            // to a snapshot was never recovered either, but shares milestones with the record.
+            let is_unrelated = self.services.get(name).is_some_and(|service| {
+                service.deployed_at().is_some() && !service.trail.overlaps(&kept.trail)
+            });
             if kept.folders.is_empty()
                 && self.predecessors.is_empty()
-                && is_deployed
+                && is_unrelated
                 && self.level >= since::REMOVED_MIGRATIONS
             {
                 continue;

@@ -329,9 +329,18 @@ fn record_outlasts_an_assignment_of_a_lower_level() {
 #[test]
 fn record_of_another_fleet_does_not_hold_a_deployed_service() {
     let mut other = shop();
+    other.fleet.services.get_mut(&web()).unwrap().trail = Trail::default();
     other.apply(Mutation::Enrol(with_folders(&removed_without_files(), 2, &[])));
     assert!(other.service().fits(other.service().last_completed().unwrap()));
     assert!(other.service().will_migrate(&release("m1")));
+}
+
+#[test]
+fn log_from_a_snapshot_takes_the_record_of_its_own_fleet() {
+    let mut snapshot = shop();
+    snapshot.apply(Mutation::Enrol(with_folders(&removed_without_files(), 2, &[])));
+    assert!(!snapshot.service().fits(snapshot.service().last_completed().unwrap()));
+    assert!(!snapshot.service().will_migrate(&release("m1")));
 }
 
 #[test]
