@@ -127,7 +127,12 @@ impl Gates {
     pub(super) fn check_release_history(&mut self, applied: &AppliedEntry<'_>) -> Verdict {
         self.record_joined_rollback(applied);
         for (name, history) in &mut self.record.histories {
-            if applied.after.services[name].is_removed() {
+            let service = &applied.after.services[name];
+            // An adoption completes a release without an event, once a starting host serves it.
+            if service.adoption.is_some() {
+                *history = ReleaseHistory::adopted(service);
+            }
+            if service.is_removed() {
                 history.removed.extend(history.completed.iter().cloned());
             }
         }
