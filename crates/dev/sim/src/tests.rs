@@ -226,6 +226,11 @@ fn adoption_does_not_complete_a_first_release_that_then_fails() {
 }
 
 #[test]
+fn inherited_downtime_that_waits_for_a_contract_needs_a_person() {
+    assert_passes("--advice --replay 1701181793 --items 0,1,2,3,4,5,6");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

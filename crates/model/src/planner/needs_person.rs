@@ -232,7 +232,11 @@ impl ServicePlanner<'_> {
         match service.active() {
             Some(active) if active.downtime.requested && !active.downtime.irreversible => {
                 // The downtime may itself be waiting for the work that this host blocks.
-                match self.fleet.view(name, service).check_stop(active) {
+                let view = self.fleet.view(name, service);
+                // A pending contract delays the stop, even if the push has inherited a downtime.
+                let contracted =
+                    active.target.as_ref().map_or(Ok(()), |it| view.check_contracted(it));
+                match view.check_stop(active).and(contracted) {
                     Err(Obstacle::OtherService { service: first }) => {
                         first == *self.name
                             && name != self.name
