@@ -231,6 +231,14 @@ fn inherited_downtime_that_waits_for_a_contract_needs_a_person() {
 }
 
 #[test]
+fn rollback_does_not_replace_a_downtime_whose_migration_may_be_running() {
+    assert_passes(
+        "--recoveries --data --replay 1701201563 \
+         --items 0,4,5,7,8,9,10,11,12,13,14,15,16,17,19,20,24,25,26,28,29,30,31,32,33,34,35,37",
+    );
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

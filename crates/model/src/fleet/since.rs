@@ -205,5 +205,7 @@ pub const REMOVED_MIGRATIONS: u32 = 8;
 pub const ADOPTED_SECRET_CHANGES: u32 = 8;
 /// An adoption does not complete a release that its hosts are still starting.
 pub const ADOPTED_STARTS: u32 = 8;
+/// No rollback replaces a downtime whose migration may still be running.
+pub const UNSETTLED_DOWNTIMES: u32 = 8;
 /// `abort --leave` ends a rollback after a downtime, if a restore has ruled out its way back.
 pub const UNDONE_ROLLBACKS: u32 = 8;

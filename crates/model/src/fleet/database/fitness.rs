@@ -124,13 +124,14 @@ impl DatabaseState {
 impl ServiceContext<'_> {
     /// Refuses to start a possibly broken release while the migration may still be running.
     pub(in crate::fleet) fn check_settled(&self, release: &Release) -> Result<(), Rejection> {
-        // A rollout that has stopped its hosts guards its own migration, but not a lost log's.
+        // A rollout guards its running migration. Older levels also trust it with an unknown one,
+        // although a rollback can replace it.
         let unsettled = self.view().unsettled_task().map(|(_, target, _)| target.clone());
         let is_guarded = self.service.active().is_some_and(|active| {
             let is_own = active.target.as_ref().map(|it| &it.id) == unsettled.as_ref();
             self.level < since::UNSETTLED_ROLLBACKS
                 || unsettled.is_none()
-                || (is_own && active.downtime.stopped)
+                || (is_own && active.downtime.stopped && self.level < since::UNSETTLED_DOWNTIMES)
         });
         if is_guarded || !self.service.may_be_broken(release) {
             return Ok(());
