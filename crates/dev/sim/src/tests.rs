@@ -239,6 +239,11 @@ fn rollback_does_not_replace_a_downtime_whose_migration_may_be_running() {
 }
 
 #[test]
+fn crash_loop_still_counts_after_a_reverted_push() {
+    assert_passes("--probation --replay 1701220801 --items 0,1,2,3,12,18,20,21,23,25");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";

@@ -25,6 +25,8 @@ const REPORT_DELAY_MS: u64 = 6_000;
 #[derive(Default)]
 pub(super) struct Evidence {
     processes: BTreeMap<Instance, History>,
+    /// The history of the release that each instance ran before, to which it may revert.
+    replaced: BTreeMap<Instance, History>,
     /// Since when each host's reports can reach the leader, with its agent's run.
     reachable_since: BTreeMap<HostIndex, (u64, SimTime)>,
 }
@@ -107,7 +109,9 @@ impl Evidence {
         let now = world.at;
         let history = self.processes.entry(instance).or_insert_with(|| History::new(release, now));
         if history.release != *release {
-            *history = History::new(release, now);
+            let old = std::mem::replace(history, History::new(release, now));
+            let earlier = self.replaced.insert(instance, old).filter(|it| it.release == *release);
+            history.restarts = earlier.map(|it| it.restarts).unwrap_or_default();
         }
         if restart_count > history.restart_count {
             history.restarts.push(now);
