@@ -14,7 +14,7 @@ use super::{
     },
     dispatch::{Dispatcher, Incoming},
     forming_status,
-    readiness::{replaces_cluster, wait_for_first_level},
+    readiness::{replaces_cluster, wait_for_first_level, wait_for_reports},
     routing::{Client, Streamed},
 };
 use crate::{
@@ -38,6 +38,7 @@ impl Dispatcher {
         self.route(&incoming, forward, async |membership, mut source| {
             wait_for_first_level(&membership.link).await;
             if let Source::Leader(view) = &mut source {
+                wait_for_reports(self.context(), view, &membership.link).await;
                 view.replaces_cluster = replaces_cluster(self.context(), &membership.link).await;
             }
             if membership.link.node().state().borrow().hosts.is_empty()

@@ -12,13 +12,19 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::dispatch::Dispatcher;
-use crate::{cluster::link::Link, context::Context, trust::keys::awaits_bans};
+use crate::{
+    cluster::{leadership::LeaderView, link::Link},
+    context::Context,
+    trust::keys::awaits_bans,
+};
 
 /// How long to wait for the fleet level to rise. A new cluster raises it once its voters have
 /// enrolled.
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 /// How long a status waits for the cloud. An agent that forwards the call waits longer.
 const CLOUD_WAIT: Duration = Duration::from_secs(3);
+/// How long after an election a status waits for the hosts' reports.
+const REPORT_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Lets the leader of a new cluster raise its level. A client that saw the level from before would
@@ -27,6 +33,21 @@ pub(super) async fn wait_for_first_level(link: &Link) {
     if link.is_leader() {
         let mut state = link.node().state();
         let _ = tokio::time::timeout(LEVEL_WAIT, state.wait_for(|fleet| !awaits_bans(fleet))).await;
+    }
+}
+
+/// Lets the hosts report to a new leader. Only their reports have some problems, such as the last
+/// copy of some data, so `status --check` would otherwise pass after each election.
+pub(super) async fn wait_for_reports(context: &Context, view: &mut LeaderView, link: &Link) {
+    loop {
+        let fleet = link.node().state().borrow().clone();
+        let has_all = fleet.present().all(|(host, _)| view.hosts.contains_key(host));
+        if has_all || context.leadership.term_age().is_none_or(|age| age >= REPORT_WAIT) {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+        let Some(newer) = context.leadership.view() else { return };
+        *view = newer;
     }
 }
 

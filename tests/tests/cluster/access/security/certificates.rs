@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use demo::trust;
-use tests::{AgentCommand, TestFleet, expect_exit, poll_until, run_ok};
+use tests::{AgentCommand, TestFleet, expect_exit, poll_until, run_cli, run_ok};
 
 use super::start_fleet;
 use crate::observability::notifications::receiver::Receiver;
@@ -212,6 +212,32 @@ async fn check_fails_in_the_last_tenth_of_a_certificates_life() -> Result<()> {
 
     ExtraCa::install(&fixture, now + 6 * 24 * HOUR)?;
     check((1, "h1, h2: needs a renewal now, because its CA expires")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn check_still_fails_right_after_an_election() -> Result<()> {
+    let fixture = TestFleet::headless(3, "")?;
+    let now = SystemTime::now();
+    let ca = ExtraCa::install(&fixture, now + 10_000 * HOUR)?;
+    let mut fixture = start_fleet(fixture).await?;
+    let leader = fixture.leader().await?;
+    let first = fixture.other_than(&[leader])?;
+    let others = [first, fixture.other_than(&[leader, first])?];
+    let hosts = others.map(|number| fixture.fleet.agents[number].host.clone());
+    for host in &hosts {
+        ca.issue(&fixture, host, now - 95 * HOUR..now + 5 * HOUR)?;
+    }
+    let notice = format!("{}: needs a renewal now", hosts.join(", "));
+    wait_as_root(&fixture, leader, "status --check", (1, &notice)).await?;
+
+    fixture.fleet.stop(leader).await?;
+    let socket = fixture.fleet.agents[first].state.join("agent.sock");
+    let check = format!("status --check --agent {}", socket.display());
+    let answer = async || run_cli(&fixture, &[], &check).await.ok().filter(|(code, _)| *code != 69);
+    let (code, output) = poll_until("a new leader answers", answer).await?;
+    ensure!(code == 1 && output.contains(&notice), "{code}: {output}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
