@@ -43,9 +43,11 @@ impl Trail {
         })
     }
 
-    /// Whether both trails have an entry of the same log.
+    /// Whether `other` has an entry of this trail, or may have dropped one.
     pub(in crate::fleet) fn overlaps(&self, other: &Self) -> bool {
-        self.milestones.iter().any(|milestone| other.milestones.contains(milestone))
+        self.milestones.iter().any(|milestone| {
+            Some(milestone.fence) <= other.accepted_until || other.milestones.contains(milestone)
+        })
     }
 
     pub(in crate::fleet) fn accept_until(&mut self, fence: Fence) {

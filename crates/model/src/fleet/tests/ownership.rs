@@ -344,6 +344,19 @@ fn log_from_a_snapshot_takes_the_record_of_its_own_fleet() {
 }
 
 #[test]
+fn old_snapshot_takes_a_record_that_has_dropped_its_milestones() {
+    let mut later = migrated_shop();
+    for number in 0..16 {
+        deploy(&mut later, &app_release(&format!("v{number}"), "shop"), None);
+    }
+    removal::remove_leaving_nothing(&mut later);
+
+    let mut snapshot = shop();
+    snapshot.apply(Mutation::Enrol(with_folders(&later, 2, &[])));
+    assert!(!snapshot.service().will_migrate(&release("m1")));
+}
+
+#[test]
 fn restore_holds_the_release_before_any_host_offers_its_record() {
     let mut replaced = empty_cluster();
     replaced.apply(Mutation::Enrol(with_folders(&removed_without_files(), 1, &[])));
