@@ -207,6 +207,8 @@ impl HostMachine {
     fn finish(&mut self, ending: Ending, change: Change, now: Timestamp) {
         let fence = change.fence;
         let revert_path = self.revert_path(&change);
+        let is_stopped =
+            change.order.replaces() && self.front().is_some_and(|it| it.nothing_runs());
         let ledger = self.ledger_mut();
         ledger.change = None;
         ledger.returning = false;
@@ -226,6 +228,9 @@ impl HostMachine {
                 // `ledger.serving` after `locks break`.
                 if matches!(change.phase, Phase::Reverting { .. }) && revert_path.restores() {
                     ledger.serving = change.from;
+                } else if is_stopped && !revert_path.restores() {
+                    // P6, P14: a steady host would restart the release that the grant rules out.
+                    ledger.serve(None);
                 }
                 Report::Abandoned { fence, reason }
             }
