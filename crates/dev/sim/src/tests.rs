@@ -239,6 +239,16 @@ fn rollback_does_not_replace_a_downtime_whose_migration_may_be_running() {
 }
 
 #[test]
+fn abandoned_drain_does_not_start_a_withdrawn_release() {
+    assert_passes("--recoveries --replay 1954 --items 0,4,6,10,16,18");
+}
+
+#[test]
+fn push_replaces_a_restored_undo_that_is_below_the_floor() {
+    assert_passes("--recoveries --replay 2036 --items 2,6,7,8,9,10,11,18,20,23");
+}
+
+#[test]
 fn crash_loop_still_counts_after_a_reverted_push() {
     assert_passes("--probation --replay 1701220801 --items 0,1,2,3,12,18,20,21,23,25");
 }

@@ -97,6 +97,7 @@ impl World {
             let Some(record) = self.service_record(service) else { continue };
             let mut requests = Vec::new();
             let mut is_blocked = false;
+            let mut fix = None;
             for hold in self.holds(service) {
                 is_blocked |= hold.rollout == record.active_id() && needs_operator(&hold.why);
                 match &hold.why {
@@ -137,9 +138,28 @@ impl World {
                 }
                 // The second abort is refused if the first has started a rollback.
                 requests.extend([false, true].map(|leave| Request::Abort { leave }));
+                fix = self.fix_for_blocked_undo(service, record);
+            }
+            if let Some(release) = fix {
+                self.push(service, release);
+                continue;
             }
             requests.into_iter().for_each(|request| self.send_request(service, request));
         }
+    }
+
+    /// The release to push if an undo is below the floor while a partner waits to migrate. An undo
+    /// cannot be aborted, and `schema set` is refused then, so only the hold's first advice is left.
+    fn fix_for_blocked_undo(&self, service: ServiceIndex, record: &Service) -> Option<usize> {
+        let target = record.active().filter(|active| active.is_undo())?.target.as_ref()?;
+        let is_migrating = |partner| {
+            let active = self.fleet.services.get(partner).and_then(Service::active);
+            active.is_some_and(|active| active.phase == RolloutPhase::Migrating)
+        };
+        if record.allows(target) || !record.database().partners.iter().any(is_migrating) {
+            return None;
+        }
+        self.scenario.service(service).releases.iter().position(|it| record.allows(&it.release()))
     }
 
     fn is_held(&self, service: ServiceIndex) -> bool {
