@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{Arc, PoisonError},
-    time::{Duration, SystemTime},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use model::{Release, ReleaseId, ServiceName, host::Side};
@@ -19,6 +19,7 @@ use tracing::warn;
 
 use super::{prestart_checks::CHECK_TIMEOUT, world::World};
 use crate::{
+    clock,
     resolved::Runtime,
     writable::assets::{self, Assets, Source, Start, Usage},
 };
@@ -123,7 +124,8 @@ impl World {
             // Another pass may have run meanwhile, and an older assignment would undo it.
             let assigned = self.context.assignments.borrow().clone();
             let withheld = assigned.withheld_assets.get(service).cloned().unwrap_or_default();
-            let usage = Usage { in_use, withheld, now: SystemTime::now() };
+            let now = UNIX_EPOCH + Duration::from_millis(clock::wall().0);
+            let usage = Usage { in_use, withheld, now };
             let usage = assigned.services.contains_key(service).then_some(usage);
             if usage.is_none() {
                 // Only the fleet knows whether unsaved assets are public.
