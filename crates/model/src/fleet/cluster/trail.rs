@@ -43,8 +43,9 @@ impl Trail {
         })
     }
 
-    /// Whether `other` has an entry of this trail, or may have dropped one.
-    pub(in crate::fleet) fn overlaps(&self, other: &Self) -> bool {
+    /// Whether `other` has an entry of this trail, or may have dropped one. A long trail of another
+    /// fleet may therefore count too.
+    pub(in crate::fleet) fn may_overlap(&self, other: &Self) -> bool {
         self.milestones.iter().any(|milestone| {
             Some(milestone.fence) <= other.accepted_until || other.milestones.contains(milestone)
         })

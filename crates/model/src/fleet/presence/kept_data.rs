@@ -162,7 +162,7 @@ impl Fleet {
             // A host may come from another fleet that had a service of this name. A log that went back
             // to a snapshot was never recovered either, but shares milestones with the record.
             let is_unrelated = self.services.get(name).is_some_and(|service| {
-                service.deployed_at().is_some() && !service.trail.overlaps(&kept.trail)
+                service.deployed_at().is_some() && !service.trail.may_overlap(&kept.trail)
             });
             if kept.folders.is_empty()
                 && self.predecessors.is_empty()
