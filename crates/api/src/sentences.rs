@@ -221,6 +221,8 @@ impl Notice {
     pub const EMPTY_CLUSTER: &str = "has started an empty cluster";
     /// The prefix of a notice about a host whose termination will lose data.
     pub const LAST_COPY: &str = "is being terminated, and has the last copy";
+    /// The prefix of a notice about a host whose problems a new leader cannot know yet.
+    pub const UNREPORTED: &str = "has not reported to the new leader yet";
 
     /// Whether this notice makes `status --check` fail.
     #[must_use]
@@ -240,6 +242,7 @@ impl Notice {
             Self::NO_CERTIFICATE,
             Self::EMPTY_CLUSTER,
             Self::LAST_COPY,
+            Self::UNREPORTED,
         ];
         prefixes.iter().any(|prefix| self.text.starts_with(prefix))
     }

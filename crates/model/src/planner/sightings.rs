@@ -124,6 +124,16 @@ impl Sightings {
             .then_some(deadline)
     }
 
+    /// The hosts that have not reported to this leader. Empty once it has led for `limit`.
+    #[must_use]
+    pub fn awaited_hosts(&self, fleet: &Fleet, now: Timestamp, limit: Duration) -> Vec<HostId> {
+        if now.since(self.elected_at) >= limit {
+            return Vec::new();
+        }
+        let hosts = fleet.present().map(|(host, _)| host);
+        hosts.filter(|host| !self.has_reported(host)).cloned().collect()
+    }
+
     pub(super) fn is_leader(&self, host: &HostId) -> bool {
         self.leader.as_ref() == Some(host)
     }

@@ -1,8 +1,10 @@
 //! Queries while the leader hands over to another host.
 
+use std::fs;
+
 use anyhow::{Result, ensure};
 use api::v1;
-use tests::{TestFleet, client, poll_until, test_operator};
+use tests::{TestFleet, client, poll_until, run_cli, test_operator};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
@@ -27,6 +29,34 @@ async fn status_stays_fresh_while_the_leader_is_removed() -> Result<()> {
         timed_out = removals => timed_out,
         polled = async { tokio::try_join!(poll(0), poll(1), poll(2)) } => polled.map(drop),
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn check_fails_until_rare_reports_reach_a_new_leader() -> Result<()> {
+    let mut fixture = TestFleet::headless(3, "")?;
+    for agent in &fixture.fleet.agents {
+        let config = fs::read_to_string(&agent.config)?
+            .replace("sighting = \"250ms\"", "sighting = \"4m\"")
+            .replace("silent_after = \"2s\"", "silent_after = \"10m\"");
+        fs::write(&agent.config, config)?;
+    }
+    fixture.fleet.start_all()?;
+    for number in 0..3 {
+        let is_formed = |status: &v1::StatusResponse| {
+            !status.stale && status.services.iter().any(|service| service.hosts.len() == 3)
+        };
+        fixture.wait_at(number, "all hosts have enrolled", is_formed).await?;
+    }
+
+    let leader = fixture.leader().await?;
+    let other = &fixture.fleet.agents[fixture.other_than(&[leader])?];
+    let check = format!("status --check --agent {}", other.address);
+    fixture.fleet.stop(leader).await?;
+    let answer = async || run_cli(&fixture, &[], &check).await.ok().filter(|(code, _)| *code != 69);
+    let (code, output) = poll_until("a new leader answers", answer).await?;
+    ensure!(code == 1 && output.contains(v1::Notice::UNREPORTED), "{code}: {output}");
+    Ok(())
 }
 
 /// Queries one agent without a pause, until it names another leader.

@@ -35,7 +35,6 @@ pub(crate) struct Leadership {
 }
 
 pub(crate) struct LeaderState {
-    began: Timestamp,
     pub(crate) sightings: Sightings,
     pub(crate) holds: Vec<(Hold, Option<Duration>)>,
     pub(crate) jobs: BTreeMap<(ServiceName, JobName), JobForecast>,
@@ -68,7 +67,6 @@ impl LeaderState {
         let (holds, reports, channel_errors, channel_contents, profiles, expired) =
             Default::default();
         Self {
-            began: clock::now(),
             sightings,
             holds,
             jobs: BTreeMap::new(),
@@ -186,11 +184,6 @@ impl Leadership {
             .collect()
     }
 
-    /// The time since this agent became the leader.
-    pub(crate) fn term_age(&self) -> Option<Duration> {
-        self.lock().as_ref().map(|state| clock::now().since(state.began))
-    }
-
     pub(crate) fn is_leader(&self) -> bool {
         self.lock().is_some()
     }
@@ -200,7 +193,6 @@ impl Leadership {
         let now = clock::now();
         let mut inner = self.lock();
         let LeaderState {
-            began: _,
             sightings,
             holds,
             jobs,

@@ -35,10 +35,13 @@ impl Dispatcher {
         let scope = Scope { only: only.as_ref(), is_brief: incoming.message.brief };
         let forward =
             async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
-        self.route(&incoming, forward, async |membership, mut source| {
+        self.route(&incoming, forward, async |membership, source| {
             wait_for_first_level(&membership.link).await;
+            let (mut source, unreported) = match source {
+                Source::Leader(view) => wait_for_reports(self.context(), &membership, view).await,
+                other => (other, None),
+            };
             if let Source::Leader(view) = &mut source {
-                wait_for_reports(self.context(), view, &membership.link).await;
                 view.replaces_cluster = replaces_cluster(self.context(), &membership.link).await;
             }
             if membership.link.node().state().borrow().hosts.is_empty()
@@ -47,7 +50,9 @@ impl Dispatcher {
             {
                 return status_of(self.context(), &membership.link, &fleet, scope, source);
             }
-            status(self.context(), &membership.link, scope, source)
+            let mut response = status(self.context(), &membership.link, scope, source)?;
+            response.notices.extend(unreported);
+            Ok(response)
         })
         .await
     }

@@ -11,10 +11,12 @@ use model::{
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::dispatch::Dispatcher;
+use super::{dispatch::Dispatcher, staleness::stale};
 use crate::{
     cluster::{leadership::LeaderView, link::Link},
     context::Context,
+    membership::handle::Membership,
+    status::Source,
     trust::keys::awaits_bans,
 };
 
@@ -38,17 +40,41 @@ pub(super) async fn wait_for_first_level(link: &Link) {
 
 /// Lets the hosts report to a new leader. Only their reports have some problems, such as the last
 /// copy of some data, so `status --check` would otherwise pass after each election.
-pub(super) async fn wait_for_reports(context: &Context, view: &mut LeaderView, link: &Link) {
-    loop {
-        let fleet = link.node().state().borrow().clone();
-        let has_all = fleet.present().all(|(host, _)| view.hosts.contains_key(host));
-        if has_all || context.leadership.term_age().is_none_or(|age| age >= REPORT_WAIT) {
-            return;
-        }
-        sleep(POLL_INTERVAL).await;
-        let Some(newer) = context.leadership.view() else { return };
-        *view = newer;
+///
+/// Returns the source to answer from. A long `timers.sighting` outlasts the wait, so a notice then
+/// names the hosts whose reports are not due yet.
+pub(super) async fn wait_for_reports(
+    context: &Context,
+    membership: &Membership,
+    view: LeaderView,
+) -> (Source, Option<v1::Notice>) {
+    let awaited = |limit| {
+        let fleet = membership.link.node().state().borrow().clone();
+        let now = clock::now();
+        let hosts = context.leadership.update(|it| it.sightings.awaited_hosts(&fleet, now, limit));
+        hosts.unwrap_or_default()
+    };
+    let has_all = membership
+        .link
+        .node()
+        .state()
+        .borrow()
+        .present()
+        .all(|(host, _)| view.hosts.contains_key(host));
+    if has_all {
+        return (Source::Leader(view), None);
     }
+    while !awaited(REPORT_WAIT).is_empty() {
+        sleep(POLL_INTERVAL).await;
+    }
+
+    let hosts: Vec<_> =
+        awaited(2 * context.settings.timers.sighting).into_iter().map(String::from).collect();
+    let Some(view) = context.leadership.view() else {
+        return (Source::Stale(stale(membership).await), None);
+    };
+    let text = format!("{}; check again after `timers.sighting`", v1::Notice::UNREPORTED);
+    (Source::Leader(view), (!hosts.is_empty()).then_some(v1::Notice { hosts, text }))
 }
 
 /// Whether this cluster has replaced a lost one. Waits until the leader of a new cluster has asked
