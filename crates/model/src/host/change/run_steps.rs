@@ -11,8 +11,8 @@ use crate::{
     Timestamp,
     fleet::{ChangeGrant, PhaseKind, Report},
     host::{
-        Change, ChangeStep, Denied, Effect, Exit, FaultKind, HostMachine, Observation, Phase, Side,
-        Stalls, Ticket,
+        Change, ChangeStep, Denied, Effect, Exit, FaultKind, HostMachine, Observation, Phase,
+        Process, Side, Stalls, Ticket,
         change::{ChangeConditions, Ending, Next, StepOutcome},
         observation::{Denial, Liveness, StallState},
         retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
@@ -207,8 +207,10 @@ impl HostMachine {
     fn finish(&mut self, ending: Ending, change: Change, now: Timestamp) {
         let fence = change.fence;
         let revert_path = self.revert_path(&change);
-        let is_stopped =
-            change.order.replaces() && self.front().is_some_and(|it| it.nothing_runs());
+        // A process that has only exited does not count, because the keeper restarts it.
+        let has_stopped =
+            |side: &Observation| side.processes().iter().all(|it| *it == Process::Stopped);
+        let is_stopped = change.order.replaces() && self.front().is_some_and(has_stopped);
         let ledger = self.ledger_mut();
         ledger.change = None;
         ledger.returning = false;

@@ -53,6 +53,29 @@ fn abandoned_drain_rejoins_without_a_known_release() {
 }
 
 #[test]
+fn abandoned_change_forgets_an_unlisted_release_only_if_it_was_stopped() {
+    let abandon = |world: &mut World| {
+        world.api_down_until = world.now + secs(3600);
+        world.grant(grant(6, None, Some("b")));
+        assert!(world.run_until(secs(1800), |world| world.report_count("abandoned") == 1));
+    };
+
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.grant(ChangeGrant { park: true, ..grant(5, Some("a"), Some("a")) });
+    assert!(world.run_until(secs(60), |world| world.report_count("parked") == 1));
+    abandon(&mut world);
+    world.run(secs(60));
+    assert_eq!((world.running(), &world.host.ledger().serving), (None, &None));
+
+    // The keeper restarts a crashed process, so the fleet must still know of it.
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.staged.remove(&release("a").id);
+    world.exit_now();
+    abandon(&mut world);
+    assert_eq!(world.host.ledger().serving, Some(release("a")));
+}
+
+#[test]
 fn drain_deadline_is_persisted_and_extended_once() {
     let deadline = Policy::default().deadlines.drain;
     let long = deadline + secs(180);
