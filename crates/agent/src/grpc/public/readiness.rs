@@ -41,8 +41,8 @@ pub(super) async fn wait_for_first_level(link: &Link) {
 /// Lets the hosts report to a new leader. Only their reports have some problems, such as the last
 /// copy of some data, so `status --check` would otherwise pass after each election.
 ///
-/// Returns the source to answer from. A long `timers.sighting` outlasts the wait, so a notice then
-/// names the hosts whose reports are not due yet.
+/// Returns the source to answer from. Reports can take longer than a status may wait, so a notice
+/// names the hosts that have not reported and do not count as silent yet.
 pub(super) async fn wait_for_reports(
     context: &Context,
     membership: &Membership,
@@ -69,11 +69,11 @@ pub(super) async fn wait_for_reports(
     }
 
     let hosts: Vec<_> =
-        awaited(2 * context.settings.timers.sighting).into_iter().map(String::from).collect();
+        awaited(context.settings.timers.silent_after).into_iter().map(String::from).collect();
     let Some(view) = context.leadership.view() else {
         return (Source::Stale(stale(membership).await), None);
     };
-    let text = format!("{}; check again after `timers.sighting`", v1::Notice::UNREPORTED);
+    let text = format!("{}, so its problems are unknown: check again", v1::Notice::UNREPORTED);
     (Source::Leader(view), (!hosts.is_empty()).then_some(v1::Notice { hosts, text }))
 }
 
