@@ -1,5 +1,7 @@
 //! Recovery from the surviving voters after the majority is lost.
 
+use std::fs;
+
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase, agent_client::AgentClient};
 use demo::{releases::Recipe, trust};
@@ -37,7 +39,10 @@ async fn choose_survivors(
 async fn minority_recovers_mid_rollout_and_voter_rejoins() -> Result<()> {
     let (mut fixture, ..) = five_voters(None).await?;
     let pids = fixture.pids().await?;
-    let source = fixture.release(&Recipe { start_ms: 1500, ..Recipe::good("release-2") })?;
+    // The first host starts only after the loss, so that the rollout reaches no other host.
+    let gate = fixture.dir().join("majority-lost");
+    let prelude = format!("until [ -e '{}' ]; do sleep 0.05; done", gate.display());
+    let source = fixture.release(&Recipe { prelude, ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, policy()).await?;
     let updating_host = fixture.watch(&push).wait_for_phase(HostPhase::Probing).await?;
     let updating_host = fixture.number(&updating_host)?;
@@ -59,6 +64,7 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins() -> Result<()> {
             fixture.fleet.destroy_host(number)?;
         }
     }
+    fs::write(gate, "")?;
 
     let [a, b, c] = lost.map(|number| fixture.fleet.agents[number].host.clone());
     let stale = poll_until("the survivors report the missing hosts", async || {
