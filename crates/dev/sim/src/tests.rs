@@ -249,6 +249,13 @@ fn push_replaces_a_restored_undo_that_is_below_the_floor() {
 }
 
 #[test]
+fn hung_batch_of_a_stuck_host_counts_against_a_probation() {
+    assert_passes(
+        "--fast --probation --replay 1701251881 --items 3,5,6,7,8,10,11,12,13,15,16,17,18,19,20",
+    );
+}
+
+#[test]
 fn crash_loop_still_counts_after_a_reverted_push() {
     assert_passes("--probation --replay 1701220801 --items 0,1,2,3,12,18,20,21,23,25");
 }

@@ -64,6 +64,7 @@ pub(crate) enum Exception {
     OtherHostsData,
     PresumedRename,
     DeployedAnyway,
+    HungBatch,
     MigrationAfterBrokenSlot,
 }
 
@@ -125,6 +126,7 @@ labels! {
     Exception::Discarded => "P25: discarded by a person",
     Exception::SecondLoss => "P25: second loss came too soon",
     Exception::DeployedAnyway => "P25: deployed over a lost migration",
+    Exception::HungBatch => "P26: a stuck host's batch hangs",
     Exception::MigrationAfterBrokenSlot => "P27: migration after a broken slot",
 }
 

@@ -9,6 +9,7 @@ use model::{ReleaseId, fleet::Fleet};
 
 use crate::{
     HostIndex, ServiceIndex, SimTime,
+    coverage::Exception,
     world::{Instance, ProcessState, World},
 };
 
@@ -140,7 +141,10 @@ impl Evidence {
         let mut failing = 0;
         let mut working = 0;
         for host in eligible_hosts(world, fleet, service, release) {
-            if self.histories(world, host, service, release).any(|it| it.may_count(world.at)) {
+            if self.histories(world, host, service, release).any(|it| it.may_count(world.at))
+                || world
+                    .exempts(Exception::HungBatch, has_hung_batch(world, host, service, release))
+            {
                 failing += usize::from(has_reported(world, host));
             } else {
                 working += usize::from(self.is_reachable(world, host));
@@ -184,6 +188,24 @@ impl Evidence {
     fn is_reachable(&self, world: &World, host: HostIndex) -> bool {
         self.reachable_since.get(&host).is_some_and(|(_, at)| world.at > at + REPORT_DELAY_MS)
     }
+}
+
+/// Whether the host is stuck on a batch of instances that all hang. It then probes no others.
+fn has_hung_batch(
+    world: &World,
+    host: HostIndex,
+    service: ServiceIndex,
+    release: &ReleaseId,
+) -> bool {
+    let front = world.front(host, service);
+    let stuck = world.ledger(front).change.as_ref().filter(|change| change.is_stuck());
+    let Some(batches) = stuck.and_then(|change| change.batches.as_ref()) else { return false };
+    let mut batch =
+        (0..).zip(world.instances(front)).filter(|(it, _)| batches.current.contains(it));
+    batch.all(|(_, instance)| {
+        world.hangs(instance)
+            && world.keeper(instance).process().is_some_and(|it| it.release == *release)
+    })
 }
 
 fn has_reported(world: &World, host: HostIndex) -> bool {
