@@ -68,7 +68,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
 
         // The benchmarks parse this message.
         info!("this agent leads");
-        leadership.begin(Sightings::new(silent_after, clock::now()));
+        leadership.begin(first_sightings(&link, silent_after));
         inventory.set_leading(true);
         let sweep = context.adapters.balancer_groups().map(|groups| {
             tasks.repeat(target_sweep::Sweep::new(link.clone(), leadership.clone(), groups))
@@ -104,6 +104,16 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
         inventory.set_leading(false);
         info!("this agent lost leadership");
     }
+}
+
+/// Counts each host's silence from the election, and not from the first plan. A status awaits a
+/// dead host for the same time, so `status --check` cannot pass in between.
+fn first_sightings(link: &Link, silent_after: Duration) -> Sightings {
+    let fleet = link.node().state().borrow().clone();
+    let now = clock::now();
+    let mut sightings = Sightings::new(silent_after, now);
+    sightings.observe(&fleet, now);
+    sightings
 }
 
 async fn adopt_and_plan(task: Task, context: &Context, link: &Link) {
