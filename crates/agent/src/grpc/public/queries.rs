@@ -16,6 +16,7 @@ use super::{
     forming_status,
     readiness::{replaces_cluster, wait_for_first_level, wait_for_reports},
     routing::{Client, Streamed},
+    staleness::stale,
 };
 use crate::{
     membership::local_view::local_view,
@@ -42,7 +43,10 @@ impl Dispatcher {
                 other => (other, None),
             };
             if let Source::Leader(view) = &mut source {
-                view.replaces_cluster = replaces_cluster(self.context(), &membership.link).await;
+                match replaces_cluster(self.context(), &membership.link).await {
+                    Some(answer) => view.replaces_cluster = answer,
+                    None => source = Source::Stale(stale(&membership).await),
+                }
             }
             if membership.link.node().state().borrow().hosts.is_empty()
                 && !membership.link.has_replica()

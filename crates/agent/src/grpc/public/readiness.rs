@@ -79,20 +79,25 @@ pub(super) async fn wait_for_reports(
 
 /// Whether this cluster has replaced a lost one. Waits until the leader of a new cluster has asked
 /// the cloud, or a script that polls `status --check` would take the first answer for success.
-pub(super) async fn replaces_cluster(context: &Context, link: &Link) -> bool {
+///
+/// Returns `None` if this agent loses its leadership while it waits.
+pub(super) async fn replaces_cluster(context: &Context, link: &Link) -> Option<bool> {
     let has_cloud = context.adapters.lifecycle(&context.settings).is_some();
     let deadline = Instant::now() + CLOUD_WAIT;
     loop {
         let fleet = link.node().state().borrow().clone();
         if fleet.origin != Origin::Unknown || !has_cloud {
-            return fleet.origin == Origin::Replacement;
+            return Some(fleet.origin == Origin::Replacement);
         }
         if let Some(answer) = context.leadership.update(|state| state.replaces_cluster).flatten() {
-            return answer;
+            return Some(answer);
         }
         let is_needed = fleet.hosts.is_empty() || fleet.needs_origin(clock::wall());
+        if is_needed && !context.leadership.is_leader() {
+            return None;
+        }
         if !is_needed || Instant::now() >= deadline {
-            return false;
+            return Some(false);
         }
         sleep(POLL_INTERVAL).await;
     }
