@@ -37,8 +37,10 @@ struct History {
     release: ReleaseId,
     restart_count: u32,
     restarts: Vec<SimTime>,
-    /// The last time at which the process did not hang.
+    /// The last time at which an instance on its host did not hang.
     answered_at: SimTime,
+    /// The last time at which this instance did not hang.
+    itself_answered_at: SimTime,
     /// The last time at which its agent could take it for hung.
     hung_at: Option<SimTime>,
     /// The last time at which its agent could not watch it.
@@ -52,6 +54,7 @@ impl History {
             restart_count: 0,
             restarts: Vec::new(),
             answered_at: now,
+            itself_answered_at: now,
             hung_at: None,
             unwatched_at: now,
         }
@@ -122,6 +125,9 @@ impl Evidence {
         }
         history.restart_count = restart_count;
 
+        if !world.hangs(instance) {
+            history.itself_answered_at = now;
+        }
         // A host answers as long as one of its instances does.
         if !world.instances(instance).all(|it| world.hangs(it)) {
             history.answered_at = now;
@@ -141,9 +147,9 @@ impl Evidence {
         let mut failing = 0;
         let mut working = 0;
         for host in eligible_hosts(world, fleet, service, release) {
+            let has_hung_batch = self.has_hung_batch(world, host, service, release);
             if self.histories(world, host, service, release).any(|it| it.may_count(world.at))
-                || world
-                    .exempts(Exception::HungBatch, has_hung_batch(world, host, service, release))
+                || world.exempts(Exception::HungBatch, has_hung_batch)
             {
                 failing += usize::from(has_reported(world, host));
             } else {
@@ -174,6 +180,29 @@ impl Evidence {
         failing > working
     }
 
+    /// Whether the host is stuck on a batch of instances that have all hung for long enough. It
+    /// then ignores the answers of its other instances.
+    fn has_hung_batch(
+        &self,
+        world: &World,
+        host: HostIndex,
+        service: ServiceIndex,
+        release: &ReleaseId,
+    ) -> bool {
+        let front = world.front(host, service);
+        let stuck = world.ledger(front).change.as_ref().filter(|change| change.is_stuck());
+        let Some(batches) = stuck.and_then(|change| change.batches.as_ref()) else { return false };
+        let has_hung = |instance| {
+            self.processes.get(&instance).is_some_and(|it| {
+                it.release == *release && world.at >= it.itself_answered_at + POSSIBLE_HANG_MS
+            })
+        };
+        let mut batch =
+            (0..).zip(world.instances(front)).filter(|(it, _)| batches.current.contains(it));
+        !batches.current.is_empty()
+            && batch.all(|(_, instance)| world.hangs(instance) && has_hung(instance))
+    }
+
     fn histories(
         &self,
         world: &World,
@@ -188,24 +217,6 @@ impl Evidence {
     fn is_reachable(&self, world: &World, host: HostIndex) -> bool {
         self.reachable_since.get(&host).is_some_and(|(_, at)| world.at > at + REPORT_DELAY_MS)
     }
-}
-
-/// Whether the host is stuck on a batch of instances that all hang. It then probes no others.
-fn has_hung_batch(
-    world: &World,
-    host: HostIndex,
-    service: ServiceIndex,
-    release: &ReleaseId,
-) -> bool {
-    let front = world.front(host, service);
-    let stuck = world.ledger(front).change.as_ref().filter(|change| change.is_stuck());
-    let Some(batches) = stuck.and_then(|change| change.batches.as_ref()) else { return false };
-    let mut batch =
-        (0..).zip(world.instances(front)).filter(|(it, _)| batches.current.contains(it));
-    batch.all(|(_, instance)| {
-        world.hangs(instance)
-            && world.keeper(instance).process().is_some_and(|it| it.release == *release)
-    })
 }
 
 fn has_reported(world: &World, host: HostIndex) -> bool {
