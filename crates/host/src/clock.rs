@@ -20,7 +20,7 @@ pub fn now() -> Timestamp {
     Timestamp(seconds.unwrap_or_default() * 1000 + nanos.unwrap_or_default() / 1_000_000)
 }
 
-/// The wall-clock time, for display and for the expiry of signed calls.
+/// The wall-clock time, for display, and for the expiry of signed calls and of assets.
 #[must_use]
 pub fn wall() -> WallTime {
     WallTime(
