@@ -90,6 +90,12 @@ async fn run_unbooted(
     let outcome = scenario(&mut lab).await;
     if outcome.is_err() {
         eprintln!("{}", lab.logs());
+        // The logs do not say why a rollout waits.
+        for query in ["events", "status"] {
+            if let Ok(output) = lab.run_cli(&[query]).await {
+                eprintln!("{}", String::from_utf8_lossy(&output.stdout));
+            }
+        }
     }
     let panics: Vec<_> =
         lab.hosts.iter().flat_map(|it| panics(&it.log(), &it.disk.join("state"))).collect();
