@@ -122,6 +122,17 @@ async fn terminate(lab: &mut Lab, host: usize) -> Result<()> {
     lab.cloud.set_lifecycle(&old, Some("Terminated")).await?;
     lab.cloud.deregister(WEB, &old, SERVICE_PORT).await?;
     wait_for_target(lab, &old, None).await?;
+    // A termination hook waits for this too. An interrupted migration would hold the rollout until
+    // a person has checked the database. The host gets no new migration once it is excluded.
+    lab.wait(&format!("{old} to be excluded, and to run no migration"), async |lab: &Lab| {
+        let status = lab.status().await?;
+        let web = service(&status, WEB)?;
+        let hosts = web["hosts"].as_array().context("missing hosts")?;
+        let is_excluded =
+            hosts.iter().any(|host| host["host"] == old.as_str() && !host["excluded"].is_null());
+        Ok(is_excluded && web["migration_lock"]["host"] != old.as_str())
+    })
+    .await?;
     lab.hosts[host].power_off();
     lab.cloud.act(&old, InstanceAction::Terminate).await?;
     lab.wait(&format!("the fleet without {old}"), async |lab: &Lab| Ok(!has_host(lab, &old).await?))
@@ -138,7 +149,13 @@ async fn all_hosts_are_replaced_one_by_one_during_two_rollouts() -> Result<()> {
         let mut new = boot_replacement(lab).await?;
         for host in 0..host_count {
             if host == 2 {
-                start_rollout(lab, "after").await?;
+                // This host is the first choice for the migration, and is terminated during it.
+                let slow = Recipe { start_ms: 1_500, migrate_ms: 15_000, ..Recipe::good("after") };
+                start_rollout_on(lab, WEB, &slow, POLICY).await?;
+                lab.wait("the migration to begin", async |lab: &Lab| {
+                    Ok(!service(&lab.status().await?, WEB)?["migration_lock"].is_null())
+                })
+                .await?;
             }
             wait_for_target(lab, &instance_id(lab.hosts[new].number), Some("healthy")).await?;
             if host + 1 < host_count {
