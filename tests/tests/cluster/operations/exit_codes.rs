@@ -117,8 +117,9 @@ async fn push_exit_code_reflects_the_outcome() -> Result<()> {
         "watch should default to the aborted rollout, not its rollback: {result:#?}"
     );
 
-    let slow = fixture.release(&Recipe { start_ms: 1500, ..Recipe::good("release-5") })?;
-    let result = push(&fixture, &slow, &["--policy", &fast, "--timeout", "300ms"]).await?;
+    // The timeout must leave a busy agent time to answer, or the exit code is rightly 69.
+    let slow = fixture.release(&Recipe { start_ms: 3000, ..Recipe::good("release-5") })?;
+    let result = push(&fixture, &slow, &["--policy", &fast, "--timeout", "3s"]).await?;
     assert_eq!(result.code, 75, "{result:#?}");
     assert!(result.err.contains("continues") && result.err.contains("watch"), "{result:#?}");
     let waiting = start(&fixture, &["watch", "--service", "web"])?;
