@@ -256,6 +256,11 @@ fn hung_batch_of_a_stuck_host_counts_against_a_probation() {
 }
 
 #[test]
+fn stopped_host_that_the_fleet_forgot_waits_for_a_grant() {
+    assert_passes("--recoveries --gates --fast --data --replay 1701262078 --items 0,8,16,32,36,37");
+}
+
+#[test]
 fn crash_loop_still_counts_after_a_reverted_push() {
     assert_passes("--probation --replay 1701220801 --items 0,1,2,3,12,18,20,21,23,25");
 }
