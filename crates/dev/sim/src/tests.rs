@@ -261,6 +261,11 @@ fn stopped_host_that_the_fleet_forgot_waits_for_a_grant() {
 }
 
 #[test]
+fn outdated_rollout_changes_a_parked_host_again() {
+    assert_passes("--recoveries --replay 1701278520 --items 0,1,2,3,4,5,6,7,9,10");
+}
+
+#[test]
 fn crash_loop_still_counts_after_a_reverted_push() {
     assert_passes("--probation --replay 1701220801 --items 0,1,2,3,12,18,20,21,23,25");
 }

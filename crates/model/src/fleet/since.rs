@@ -209,3 +209,5 @@ pub const ADOPTED_STARTS: u32 = 8;
 pub const UNSETTLED_DOWNTIMES: u32 = 8;
 /// `abort --leave` ends a rollback after a downtime, if a restore has ruled out its way back.
 pub const UNDONE_ROLLBACKS: u32 = 8;
+/// An open rollout changes a parked host again if that returns from a lost log on another release.
+pub const PARKED_RELEASES: u32 = 8;

@@ -190,6 +190,9 @@ impl ServiceContext<'_> {
         let Ok(host_service) = self.host_mut(host) else { return };
         if holdings.is_parked {
             host_service.current.clone_from(&holdings.running);
+            if self.level >= since::PARKED_RELEASES {
+                self.reopen_part(host, holdings.running.as_ref());
+            }
         } else if host_service.current.is_none() && holdings.running.is_some() {
             // This is refused during a change, whose end records the release.
             let _ = self.on_running_release(host, holdings.running.as_ref());
