@@ -266,6 +266,14 @@ fn outdated_rollout_changes_a_parked_host_again() {
 }
 
 #[test]
+fn restore_holds_the_release_of_a_service_that_was_removed_and_declared_again() {
+    assert_passes(
+        "--recoveries --gates --fast --cron --data --replay 1701262272 \
+         --items 0,4,6,7,9,19,20,21,41,42,44,46,47,50,51,66,71",
+    );
+}
+
+#[test]
 fn crash_loop_still_counts_after_a_reverted_push() {
     assert_passes("--probation --replay 1701220801 --items 0,1,2,3,12,18,20,21,23,25");
 }

@@ -123,7 +123,20 @@ impl ServiceContext<'_> {
         if is_newer && !is_partial && adopted.database_since() != self.service.database_since() {
             self.start_over();
         }
+        // A state from after a removal has no release, so the log's release stays. That state does
+        // not say where the release's data is (P27), or whether it still works (P14).
+        let is_from_after_removal = is_newer
+            && adopted.completed().is_empty()
+            && !self.service.completed().is_empty()
+            && self.level >= since::REMOVED_MIGRATIONS;
+        let may_be_broken =
+            is_from_after_removal && self.service.lacks_migration_of(adopted.migrations());
+        let is_partial = is_partial || is_from_after_removal;
         self.service.merge(adopted, Merge { is_adopted, is_newer, is_partial, revision });
+        if may_be_broken {
+            let completed = self.service.completed().to_vec();
+            self.service.database.mark_broken(&completed);
+        }
         self.mark_standby_hosts();
         if is_adopted {
             self.merge_shared(adopted, is_newer);
