@@ -274,6 +274,11 @@ fn restore_holds_the_release_of_a_service_that_was_removed_and_declared_again() 
 }
 
 #[test]
+fn data_does_not_move_from_a_host_whose_slot_was_broken_while_it_ran() {
+    assert_passes("--recoveries --data --replay 1701263707 --items 2,7,13,29,30,32");
+}
+
+#[test]
 fn crash_loop_still_counts_after_a_reverted_push() {
     assert_passes("--probation --replay 1701220801 --items 0,1,2,3,12,18,20,21,23,25");
 }
