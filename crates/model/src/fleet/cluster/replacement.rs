@@ -129,8 +129,13 @@ impl ServiceContext<'_> {
             && adopted.completed().is_empty()
             && !self.service.completed().is_empty()
             && self.level >= since::REMOVED_MIGRATIONS;
-        let may_be_broken =
-            is_from_after_removal && self.service.lacks_migration_of(adopted.migrations());
+        // A host's record of the removal may already have brought the migration, and marked it.
+        let may_be_broken = is_from_after_removal
+            && (self.service.is_irreversible()
+                || self.service.lacks_migration_of(adopted.migrations()));
+        if is_from_after_removal && !is_partial {
+            self.service.policy.clone_from(&adopted.policy);
+        }
         let is_partial = is_partial || is_from_after_removal;
         self.service.merge(adopted, Merge { is_adopted, is_newer, is_partial, revision });
         if may_be_broken {
