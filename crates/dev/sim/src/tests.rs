@@ -279,6 +279,11 @@ fn data_does_not_move_from_a_host_whose_slot_was_broken_while_it_ran() {
 }
 
 #[test]
+fn admitted_host_without_a_slot_does_not_start_a_broken_release() {
+    assert_passes("--recoveries --fast --replay 1701287564 --items 0,2,6,9,13,15");
+}
+
+#[test]
 fn crash_loop_still_counts_after_a_reverted_push() {
     assert_passes("--probation --replay 1701220801 --items 0,1,2,3,12,18,20,21,23,25");
 }

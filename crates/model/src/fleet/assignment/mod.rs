@@ -126,8 +126,8 @@ pub struct ServiceAssignment {
     pub held_by_system: bool,
     /// The host's current release, as recorded by the fleet.
     pub current: Option<Release>,
-    /// An operator has drained the host or stopped the service, or the host stands by. The host may
-    /// still be waiting for its slot.
+    /// An operator has drained the host or stopped the service, or the host stands by, or it is out
+    /// of service on a release that must not start. The host may still be waiting for its slot.
     #[serde(default)]
     pub parked: bool,
     /// The operator who drained the host. Older agents omit this.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::{
     HostId, Release, ServiceName,
     fleet::{
-        EventKind, Fleet, HostService, Operator, PartState, PhaseKind, Purpose, Refusal, Reply,
-        Service,
+        Availability, EventKind, Fleet, HostService, Operator, PartState, PhaseKind, Purpose,
+        Refusal, Reply, Service,
         context::{EventWriter, ServiceContext},
         since,
     },
@@ -23,6 +23,14 @@ impl HostService {
     pub(crate) fn awaits_drain(&self, service: &Service) -> bool {
         let has_slot = self.change.as_ref().is_some_and(|change| change.purpose == Purpose::Park);
         self.parked.is_some() && service.stopped().is_none() && !has_slot
+    }
+
+    /// P14: a parked host that has lost its slot restarts its release without a grant, unless its
+    /// assignment still says that it is parked.
+    pub(in crate::fleet) fn must_stay_down(&self, service: &Service) -> bool {
+        self.change.is_none()
+            && self.availability != Availability::In
+            && self.current.as_ref().is_some_and(|release| !service.fits(release))
     }
 
     /// Whether this host needs a grant to stop the service. That includes a stuck host, which keeps
