@@ -274,7 +274,7 @@ fn restore_holds_the_release_of_a_service_that_was_removed_and_declared_again() 
 }
 
 #[test]
-fn data_does_not_move_from_a_host_whose_slot_was_broken_while_it_ran() {
+fn copy_for_a_move_waits_for_a_host_whose_slot_was_broken() {
     assert_passes("--recoveries --data --replay 1701263707 --items 2,7,13,29,30,32");
 }
 

@@ -211,5 +211,3 @@ pub const UNSETTLED_DOWNTIMES: u32 = 8;
 pub const UNDONE_ROLLBACKS: u32 = 8;
 /// An open rollout changes a parked host again if that returns from a lost log on another release.
 pub const PARKED_RELEASES: u32 = 8;
-/// After `locks break`, the data stays on its host until that has reported what it runs.
-pub const BROKEN_DATA_SLOTS: u32 = 8;

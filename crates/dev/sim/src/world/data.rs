@@ -27,6 +27,13 @@ impl World {
             .and_then(|(_, it)| it.change.as_ref())
             .filter(|it| it.purpose == Purpose::Park && it.phase == PhaseKind::Parked)
             .map(|it| it.fence);
+        // After `locks break`, only the host's ledger shows its change. The agent's copy reads it.
+        let is_unrecorded = source.is_some_and(|(host, it)| {
+            let is_busy = |host: usize| !self.hosts[host].disks[service].ledger.is_idle();
+            it.change.is_none()
+                && it.current.is_none()
+                && self.host_number(host).is_some_and(is_busy)
+        });
         self.check_invariants(|invariants, _| {
             invariants.data.fresh_copies.extend(fence.map(|fence| (service, fence)));
             Ok(())
@@ -36,7 +43,9 @@ impl World {
         let request = Request::MoveData { services: [].into(), to, stopped_under };
         let mutation = Mutation::Request { service: name, by: self.caller(), request };
         let delay = self.rng.between(1, MAX_COPY_TIME_MS);
-        self.send_as_client_later(delay, mutation, None);
+        if !is_unrecorded {
+            self.send_as_client_later(delay, mutation, None);
+        }
     }
 
     /// Restores the data on a living host, if a hold asks for that.

@@ -3,8 +3,8 @@
 use crate::{
     Fence, HostId,
     fleet::{
-        Availability, EventKind, HostService, Lock, Operator, PartState, PhaseKind, Refusal,
-        Rejection, Reply, context::ServiceContext, since,
+        EventKind, HostService, Lock, Operator, PartState, PhaseKind, Refusal, Rejection, Reply,
+        context::ServiceContext,
     },
 };
 
@@ -93,16 +93,6 @@ impl ServiceContext<'_> {
         }
         let change = self.host_mut(host)?.change.take();
         let change = change.ok_or_else(|| Rejection::NoSlot { host: host.clone() })?;
-        // P27: the host may run the change's release, but its record would allow a move of the data.
-        let may_run = change.to.is_some()
-            && !matches!(change.phase, PhaseKind::Granted | PhaseKind::Parked | PhaseKind::Stuck);
-        if may_run
-            && self.service.data_host() == Some(host)
-            && self.host(host)?.current.is_none()
-            && self.level >= since::BROKEN_DATA_SLOTS
-        {
-            self.set_availability(host, Availability::Unknown);
-        }
         self.free_services(host, &Default::default());
         let rollout = change.purpose.rollout();
         // The host must still be updated. It is already out of service, so its next slot uses none
