@@ -284,6 +284,11 @@ fn admitted_host_without_a_slot_does_not_start_a_broken_release() {
 }
 
 #[test]
+fn contract_waits_for_the_release_of_a_stuck_change_that_was_taken_over() {
+    assert_passes("--advice --fast --replay 1701299958 --items 0,1,2,3,5");
+}
+
+#[test]
 fn crash_loop_still_counts_after_a_reverted_push() {
     assert_passes("--probation --replay 1701220801 --items 0,1,2,3,12,18,20,21,23,25");
 }

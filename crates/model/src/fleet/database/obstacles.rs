@@ -110,7 +110,8 @@ impl HostService {
         service: &'a Service,
     ) -> impl Iterator<Item = (&'a ReleaseId, u32)> {
         let changing = self.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
-        let releases = self.current.iter().chain(changing).filter(|_| !self.is_parked());
+        let releases =
+            self.current.iter().chain(changing).chain(&self.leftover).filter(|_| !self.is_parked());
         let retiring = self
             .overlap
             .retiring

@@ -131,6 +131,7 @@ impl ServiceContext<'_> {
             if availability == Availability::In {
                 host_service.counted = true;
                 host_service.was_stuck = false;
+                host_service.leftover = None;
                 host_service.out_reason = None;
             }
         }

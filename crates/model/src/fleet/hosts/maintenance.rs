@@ -36,9 +36,8 @@ impl HostService {
     /// Whether this host needs a grant to stop the service. That includes a stuck host, which keeps
     /// trying to run a release.
     pub(crate) fn awaits_stop(&self) -> bool {
-        self.change
-            .as_ref()
-            .map_or(self.current.is_some(), |change| change.phase == PhaseKind::Stuck)
+        let may_run = self.current.is_some() || self.leftover.is_some();
+        self.change.as_ref().map_or(may_run, |change| change.phase == PhaseKind::Stuck)
     }
 }
 

@@ -123,6 +123,10 @@ pub struct HostService {
     /// Recorded from fleet level 4 on.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub was_stuck: bool,
+    /// The target of a stuck change that a new grant has replaced. Some instances may run it until
+    /// the host has finished a change or stopped (P14). Of several, this is the oldest generation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leftover: Option<Release>,
     #[serde(default, skip_serializing_if = "Overlap::is_none")]
     pub overlap: Overlap,
     /// For `@system`: the host's state, and the terms of its last grant.
@@ -166,6 +170,7 @@ impl HostService {
             out_reason: None,
             setbacks: 0,
             was_stuck: false,
+            leftover: None,
             overlap: Overlap::default(),
             system: None,
             secrets: StoredSecrets::default(),

@@ -21,6 +21,8 @@ impl HostService {
             secrets: _,
             // A host must not exclude itself from the comparison of disks. `status` names the loss.
             excluded: _,
+            // The holdings name the older generation of a change as running.
+            leftover: _,
             // These only limit retries, so the host gets a few more.
             failed: _,
             abandoned: _,

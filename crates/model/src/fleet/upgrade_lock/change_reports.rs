@@ -155,6 +155,7 @@ impl ServiceContext<'_> {
         let has_completed = self.service.last_completed().is_some();
         let host_service = self.host_mut(host)?;
         host_service.current.clone_from(&change.to);
+        host_service.leftover = None;
         (host_service.abandoned, host_service.setbacks) = (0, 0);
         host_service.failed = None;
         // A host that a rollout leaves without a release stops counting toward capacity. Otherwise
@@ -191,6 +192,7 @@ impl ServiceContext<'_> {
         let change = self.end_change(host, fence)?;
         let host_service = self.host_mut(host)?;
         host_service.current.clone_from(&change.from);
+        host_service.leftover = None;
         let release = change.from.map(|release| release.id);
         let availability = if release.is_some() { Availability::In } else { Availability::Out };
         self.set_availability(host, availability);
@@ -379,6 +381,7 @@ impl ServiceContext<'_> {
         let host_service = self.host_mut(host)?;
         host_service.availability = Availability::Out;
         host_service.out_reason = Some(HostService::MAINTENANCE_REASON.into());
+        host_service.leftover = None;
         self.emit(None, Some(host), EventKind::HostSettled { release, end: ChangeOutcome::Parked });
         Ok(())
     }

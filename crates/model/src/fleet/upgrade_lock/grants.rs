@@ -262,7 +262,14 @@ impl ServiceContext<'_> {
             && rollout.is_some_and(Rollout::tests_overlap);
 
         let census = self.shared_census.map(|census| census.with_holder(host_service));
+        let keeps_leftover = self.level >= since::REPLACED_STUCK_CHANGES && !self.name.is_system();
         let host_service = self.host_mut(host)?;
+        if keeps_leftover && host_service.is_stuck() {
+            let target = host_service.change.take().and_then(|stuck| stuck.to);
+            let earlier = host_service.leftover.take();
+            host_service.leftover =
+                earlier.into_iter().chain(target).min_by_key(Release::generation);
+        }
         let from = host_service.current.clone();
         let phase = PhaseKind::Granted;
         let release = to.as_ref().map(|release| release.id.clone());
