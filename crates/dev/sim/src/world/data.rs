@@ -27,12 +27,11 @@ impl World {
             .and_then(|(_, it)| it.change.as_ref())
             .filter(|it| it.purpose == Purpose::Park && it.phase == PhaseKind::Parked)
             .map(|it| it.fence);
-        // After `locks break`, only the host's ledger shows its change. The agent's copy reads it.
+        // The agent's copy waits for an idle ledger. Without a recorded release, only a slot shows
+        // the fleet that the host is busy, and `locks break` can take that away.
         let is_unrecorded = source.is_some_and(|(host, it)| {
             let is_busy = |host: usize| !self.hosts[host].disks[service].ledger.is_idle();
-            it.change.is_none()
-                && it.current.is_none()
-                && self.host_number(host).is_some_and(is_busy)
+            it.current.is_none() && self.host_number(host).is_some_and(is_busy)
         });
         self.check_invariants(|invariants, _| {
             invariants.data.fresh_copies.extend(fence.map(|fence| (service, fence)));
