@@ -179,6 +179,7 @@ mod tests {
             change: None,
             current: None,
             parked: parked_by.is_some(),
+            bars_restart: false,
             parked_by,
             excluded_by,
             availability: Availability::In,

@@ -289,6 +289,11 @@ fn contract_waits_for_the_release_of_a_stuck_change_that_was_taken_over() {
 }
 
 #[test]
+fn parked_host_that_missed_a_downtime_does_not_start_its_old_release() {
+    assert_passes("--recoveries --fast --replay 1701287564 --items 0,1,2,5,6,7,8,9,11,13,15,17");
+}
+
+#[test]
 fn crash_loop_still_counts_after_a_reverted_push() {
     assert_passes("--probation --replay 1701220801 --items 0,1,2,3,12,18,20,21,23,25");
 }

@@ -107,6 +107,7 @@ impl Fixture {
             migrate: None,
             change: None,
             parked: false,
+            bars_restart: false,
             parked_by: None,
             excluded_by: None,
             availability: Availability::In,

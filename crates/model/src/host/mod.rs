@@ -311,8 +311,9 @@ impl HostMachine {
             change.park = false;
             // Without a grant, the fleet cannot withdraw a quarantined release, so the host clears
             // the goal itself (P6). Nor would a downtime stop a release that the fleet has no
-            // record of (P14), so the host then waits for a grant, as a new host does.
-            change.goal.take_if(|_| !revert_path.restores() || assignment.current.is_none());
+            // record of (P14). The host then waits for a grant, as a new host does.
+            let is_barred = assignment.bars_restart || assignment.current.is_none();
+            change.goal.take_if(|_| is_barred || !revert_path.restores());
         }
         if self.needs_store_refresh(&assignment) {
             self.calls.query_staged.schedule(now);

@@ -391,9 +391,8 @@ impl Fleet {
             held_by_system: host_service.is_held_by_system(),
             change,
             current: host_service.current.clone(),
-            parked: host_service.is_drained_or_stopped(service)
-                || host_service.stands_by
-                || host_service.must_stay_down(service),
+            parked: host_service.is_drained_or_stopped(service) || host_service.stands_by,
+            bars_restart: host_service.must_not_restart(service),
             parked_by: host_service.parked.clone(),
             excluded_by: host_service.excluded.clone(),
             availability: host_service.availability,

@@ -126,10 +126,13 @@ pub struct ServiceAssignment {
     pub held_by_system: bool,
     /// The host's current release, as recorded by the fleet.
     pub current: Option<Release>,
-    /// An operator has drained the host or stopped the service, or the host stands by, or it is out
-    /// of service on a release that must not start. The host may still be waiting for its slot.
+    /// An operator has drained the host or stopped the service, or the host stands by. The host may
+    /// still be waiting for its slot.
     #[serde(default)]
     pub parked: bool,
+    /// If the host is parked without a slot, it must not start `current` again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bars_restart: bool,
     /// The operator who drained the host. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parked_by: Option<Operator>,

@@ -25,12 +25,19 @@ impl HostService {
         self.parked.is_some() && service.stopped().is_none() && !has_slot
     }
 
-    /// P14: a parked host that has lost its slot restarts its release without a grant, unless its
-    /// assignment still says that it is parked.
-    pub(in crate::fleet) fn must_stay_down(&self, service: &Service) -> bool {
-        self.change.is_none()
-            && self.availability != Availability::In
-            && self.current.as_ref().is_some_and(|release| !service.fits(release))
+    /// P14: a parked host that has lost its slot restarts its release without a grant, so it must
+    /// be told if that release is ruled out. The host may also have missed a downtime, of which
+    /// nothing is left but the release that it completed.
+    pub(in crate::fleet) fn must_not_restart(&self, service: &Service) -> bool {
+        let Some(release) = &self.current else { return false };
+        if self.change.is_some() || self.availability == Availability::In {
+            return false;
+        }
+        let target = service.active().and_then(|active| active.target.as_ref());
+        let is_replaced = service.last_completed().is_some_and(|it| it.id != release.id)
+            && target.is_none_or(|it| it.id != release.id)
+            && !service.is_mixed();
+        is_replaced || !service.fits(release) || service.keeps_down(release)
     }
 
     /// Whether this host needs a grant to stop the service. That includes a stuck host, which keeps

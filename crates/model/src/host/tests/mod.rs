@@ -90,6 +90,7 @@ fn idle_assignment(current: Option<&str>) -> ServiceAssignment {
         change: None,
         current: current.map(release),
         parked: false,
+        bars_restart: false,
         parked_by: None,
         held_by_system: false,
         falls_back: false,
