@@ -327,12 +327,16 @@ fn host_status(
         release.clone().into()
     };
 
+    // `stop --wait` takes a host without a release and a change for stopped.
+    let leftover = host_service.leftover.as_ref().filter(|_| service.stopped().is_some());
+    let current = claim.map_or(&host_service.current, |claim| &claim.running).as_ref().or(leftover);
+
     let status = v1::HostStatus {
         host: host.to_string(),
         stands_by: host_service.stands_by,
         address: record.map(|record| record.address.to_string()).unwrap_or_default(),
         zone: record.and_then(|record| record.zone.clone()),
-        current: claim.map_or(&host_service.current, |claim| &claim.running).as_ref().map(to_wire),
+        current: current.map(to_wire),
         change: host_service
             .change
             .as_ref()

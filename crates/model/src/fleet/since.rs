@@ -211,5 +211,5 @@ pub const UNSETTLED_DOWNTIMES: u32 = 8;
 pub const UNDONE_ROLLBACKS: u32 = 8;
 /// An open rollout changes a parked host again if that returns from a lost log on another release.
 pub const PARKED_RELEASES: u32 = 8;
-/// The release of a stuck change still counts as running after a new grant has replaced the change.
+/// The release of a stuck change still counts as running after the change has lost its slot.
 pub const REPLACED_STUCK_CHANGES: u32 = 8;

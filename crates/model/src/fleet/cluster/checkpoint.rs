@@ -229,8 +229,10 @@ impl Holdings {
     #[must_use]
     pub fn of_service(ledger: &Ledger, saved: Option<Checkpoint>) -> Self {
         // During a change, the older schema counts, so that no contract breaks it (P14).
-        let running =
-            ledger.serving.iter().chain(ledger.front_release()).min_by_key(|it| it.generation());
+        // Some instances may still run the goal of a change that is reverting or stuck.
+        let goal = ledger.change.iter().flat_map(|change| &change.goal);
+        let releases = ledger.serving.iter().chain(ledger.front_release()).chain(goal);
+        let running = releases.min_by_key(|it| it.generation());
         let change = ledger.change.as_ref().filter(|change| !change.for_system);
         // The fleet has decided that this drained host must not return with its old release.
         let is_withdrawn = change.is_some_and(|it| it.phase == Phase::Parked && it.goal.is_none());

@@ -123,7 +123,7 @@ pub struct HostService {
     /// Recorded from fleet level 4 on.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub was_stuck: bool,
-    /// The target of a stuck change that a new grant has replaced. Some instances may run it until
+    /// The target of a stuck change that has lost its slot. Some instances may run it until
     /// the host has finished a change or stopped (P14). Of several, this is the oldest generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leftover: Option<Release>,

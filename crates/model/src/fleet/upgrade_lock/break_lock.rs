@@ -91,6 +91,7 @@ impl ServiceContext<'_> {
         {
             return Err(Rejection::AdmittedBelowFloor { host: host.clone() }.into());
         }
+        self.remember_stuck_target(host)?;
         let change = self.host_mut(host)?.change.take();
         let change = change.ok_or_else(|| Rejection::NoSlot { host: host.clone() })?;
         self.free_services(host, &Default::default());

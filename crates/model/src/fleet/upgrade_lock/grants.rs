@@ -262,14 +262,8 @@ impl ServiceContext<'_> {
             && rollout.is_some_and(Rollout::tests_overlap);
 
         let census = self.shared_census.map(|census| census.with_holder(host_service));
-        let keeps_leftover = self.level >= since::REPLACED_STUCK_CHANGES && !self.name.is_system();
+        self.remember_stuck_target(host)?;
         let host_service = self.host_mut(host)?;
-        if keeps_leftover && host_service.is_stuck() {
-            let target = host_service.change.take().and_then(|stuck| stuck.to);
-            let earlier = host_service.leftover.take();
-            host_service.leftover =
-                earlier.into_iter().chain(target).min_by_key(Release::generation);
-        }
         let from = host_service.current.clone();
         let phase = PhaseKind::Granted;
         let release = to.as_ref().map(|release| release.id.clone());
@@ -292,6 +286,22 @@ impl ServiceContext<'_> {
         if pace.together {
             self.revoke_over_budget();
         }
+        Ok(())
+    }
+
+    /// Call this before a host loses its upgrade lock. If the host is stuck, that lock is the only
+    /// record of a release that it may still run.
+    pub(super) fn remember_stuck_target(&mut self, host: &HostId) -> Result<(), Refusal> {
+        if self.level < since::REPLACED_STUCK_CHANGES
+            || self.name.is_system()
+            || !self.host(host)?.is_stuck()
+        {
+            return Ok(());
+        }
+        let host_service = self.host_mut(host)?;
+        let target = host_service.change.as_ref().and_then(|stuck| stuck.to.clone());
+        let earlier = host_service.leftover.take();
+        host_service.leftover = earlier.into_iter().chain(target).min_by_key(Release::generation);
         Ok(())
     }
 
