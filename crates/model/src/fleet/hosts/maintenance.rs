@@ -34,9 +34,12 @@ impl HostService {
             return false;
         }
         let target = service.active().and_then(|active| active.target.as_ref());
-        let is_replaced = service.last_completed().is_some_and(|it| it.id != release.id)
-            && target.is_none_or(|it| it.id != release.id)
-            && !service.is_mixed();
+        // A host gets no grant for a release that has failed on it, so it keeps its own.
+        let can_take = |it: &Release| self.failed.as_ref().is_none_or(|(id, _)| *id != it.id);
+        let is_replaced =
+            service.last_completed().is_some_and(|it| it.id != release.id && can_take(it))
+                && target.is_none_or(|it| it.id != release.id)
+                && !service.is_mixed();
         is_replaced || !service.fits(release) || service.keeps_down(release)
     }
 
