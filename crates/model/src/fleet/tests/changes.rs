@@ -168,6 +168,33 @@ fn stuck_host_keeps_its_slot_until_it_recovers() {
 }
 
 #[test]
+fn stuck_target_counts_as_running_after_its_slot_is_broken() {
+    let mut fixture = granted();
+    fixture.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL });
+    let target = fixture.host_service(1).change.as_ref().unwrap().to.clone();
+    fixture.begin_change(1);
+    fixture.report_failed(1);
+    fixture.report_stuck(1, Cause::Release);
+    let fence = fixture.fence(1);
+    assert_eq!(
+        fixture.submit(Request::BreakGrant { lock: Lock::SlotOf(h(1)), fence }),
+        Reply::Done
+    );
+    assert!(target.is_some());
+    assert_eq!(fixture.host_service(1).leftover, target);
+
+    let report = Report::Availability {
+        availability: Availability::In,
+        cause: Cause::Infrastructure,
+        reason: String::new(),
+        tail: "".into(),
+        release: None,
+    };
+    assert_eq!(fixture.report(1, report), Reply::Done);
+    assert_eq!(fixture.host_service(1).leftover, None, "the host has recovered");
+}
+
+#[test]
 fn stuck_after_infrastructure_failure_holds_rollout() {
     // The previous release may fail too, which must not count against the new one.
     for revert_cause in [Cause::Infrastructure, Cause::Release] {

@@ -231,6 +231,31 @@ fn restore_keeps_the_floor_of_a_service_removed_after_its_adoption() {
 }
 
 #[test]
+fn restore_over_a_state_without_a_release_keeps_its_policy_and_holds_the_old_release() {
+    let mut fixture = Fixture::new();
+    let mut backup = fixture.harness.fleet.clone();
+    let position = Fence { incarnation: backup.incarnation, revision: backup.revision };
+    fixture.submit(WEB, set_policy(|it| it.downtime = true));
+    fixture.submit(WEB, push(plain_release("m")));
+
+    // A service that was removed and declared again leaves such a disk.
+    let mut enrolment = disk(&fixture, 1);
+    let holdings = enrolment.holdings.get_mut(&name(WEB)).unwrap();
+    holdings.checkpoint.summary.completed.clear();
+    holdings.running = None;
+    holdings.migrations.push((holdings.checkpoint.position(), plain_release("m")));
+    let mut adopted = Harness::new();
+    adopted.apply(Mutation::RaiseLevel { level: SUPPORTED_LEVEL });
+    adopted.apply(Mutation::Enrol(enrolment));
+
+    backup.keep_adopted(&adopted.fleet, position);
+    let web = &backup.services[&name(WEB)];
+    assert_eq!(web.last_completed(), Some(&plain_release("a")));
+    assert!(!web.fits(&plain_release("a")));
+    assert!(web.policy.downtime);
+}
+
+#[test]
 fn up_to_date_backup_does_not_hold_a_service_removed_after_its_adoption() {
     let fixture = Fixture::new();
     let backup = fixture.harness.fleet.clone();
